@@ -6,7 +6,7 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { STATE_DIR } from '../archiver.js';
+import { STATE_DIR, editableCopy, readPolicy } from '../archiver.js';
 import { REPORT_FILE, reportIn } from '../observe/archive/agent_report.js';
 import { WARNING } from '../disk/advice.js';
 import { isAgent } from '../env/os/archive_agents.js';
@@ -67,8 +67,8 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
-    fs.writeFileSync(policy,
-      `targets:\n  ${TARGET_NAME}: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
+    const text = `targets:\n  ${TARGET_NAME}: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`;
+    fs.writeFileSync(policy, editableCopy(readPolicy(Buffer.from(text), policy), io.env.random));
     const { status, stderr } = await runCommand(
       [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
     if (status !== 0) {

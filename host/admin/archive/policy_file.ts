@@ -1,12 +1,14 @@
 /**
  * Reads a policy file, checks it against the volume, and prepares its directory targets.
  */
+import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
-import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
+import { hostname } from 'node:os';
+import { dirname, join, resolve } from 'node:path';
+import type { MountedVolume, Origin, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
-  unmaintainedLimits,
+  MARKER_KEY, POLICY_BYTES_MAX, State, hasOldHeader, keyFileWarnings, parsePolicy, policyWarnings,
+  readOrigin, readPolicy, unmaintainedLimits, withoutRevisionLine,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
@@ -24,6 +26,14 @@ import { checkFoldersRespond } from './hung_folders.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
+const HOST_POLICY = /^\/etc\/scoutfs\/[^/]+\/policy\.yaml$/;
+
+/** The file of an earlier `setup` asks to be stored, but nothing keeps it current. */
+function originOfHostFile(path: string, text: string): Origin | null {
+  if (!HOST_POLICY.test(resolve(path)) || !hasOldHeader(text)) return null;
+  return { base: null, copy: hash('sha256', `${hostname()}:${resolve(path)}`).slice(0, 12) };
+}
+
 /** `-` is standard input. @throws with line and column */
 export function readPolicyFile(path: string): PolicyFile {
   let bytes: Buffer;
@@ -33,11 +43,16 @@ export function readPolicyFile(path: string): PolicyFile {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot read the policy '${printable(path)}': ${strerrorNr(errno)}`);
   }
-  if (isKit(decodeSavedText(bytes))) {
+
+  const text = decodeSavedText(bytes);
+  if (isKit(text)) {
     throw errnoError('EINVAL', `${printable(path)} is a recovery kit; give a policy file, or `
       + "recover its archive with 'scoutfs archive rebuild -p MOUNT KIT'");
   }
-  return readPolicy(bytes, printable(path));
+
+  const origin = readOrigin(text, printable(path)) ?? originOfHostFile(path, text);
+  const file = readPolicy(bytes, printable(path));
+  return origin === null ? file : { ...file, text: withoutRevisionLine(text), origin };
 }
 
 async function storedPolicy(volume: MountedVolume): Promise<Policy> {

@@ -11,14 +11,13 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
-import type { Policy, TargetEffects } from '../../archiver.js';
+import type { Policy, PolicyFile, TargetEffects } from '../../archiver.js';
 import {
-  Context, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, testNewTargets,
+  Context, archiveOn, editableCopy, openMountedVolume, openTarget, testNewTargets,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { keepingAlive } from '../../env/keep_alive.js';
-import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { createFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
@@ -29,20 +28,16 @@ import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy
 import { targetPaths } from '../archive/target_paths.js';
 import type { Kit } from '../kit/kit_format.js';
 import { initVolume } from '../operations/init.js';
-import { warnOfLocalTargets } from './cluster_storage.js';
-import { isBlockDevice } from './device_names.js';
 import { planRebuild, readGivenKit } from './from_kit.js';
 import type { Setup, Step } from './plan.js';
-import { checkOutside, conflict, futurePath, isInside, nearestExisting, policyPathOf, refuse }
-  from './plan.js';
+import { checkOutside, conflict, futurePath, isInside, policyPathOf, refuse } from './plan.js';
 import type { WantedPolicy } from './policy.js';
 import { differenceFromWanted, generatePolicy, identityPathOf, withOptionAdvice }
   from './policy.js';
 import type { ArchivePlan, Stored } from './stored_archive.js';
 import { namesOf, storedArchive } from './stored_archive.js';
+import { targetFindings } from './target_checks.js';
 import type { VolumePlan } from './volume.js';
-
-const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
 
 /** @param givenFiles the contents of key files that are not installed yet, by their paths */
 export function targetEffects({ io }: Setup, givenFiles = new Map<string, string>()):
@@ -53,25 +48,26 @@ TargetEffects {
       openTarget(spec, { clock, random, io: { ...realTargetIo, givenFiles } }) };
 }
 
-async function checkLocations(s: Setup, v: VolumePlan, policy: Policy): Promise<void> {
+/** @param isNew the targets are not in use yet */
+async function checkLocations(s: Setup, v: VolumePlan, policy: Policy, isNew: boolean):
+Promise<void> {
   await checkFoldersRespond(policy);
 
   for (const { path } of await targetPaths(policy)) checkOutside(s, 'the file', path);
-  if (policy.targets.every((spec) => dumpSettingsOf(spec) === null)) {
-    s.warn('no target receives metadata dumps, so they stay on this host: give one a key such as '
-      + "'dumps: {every: 7d, keep: 2}'");
-  }
   for (const spec of policy.targets) {
     if (spec.kind !== 'folder') continue;
     checkOutside(s, 'the target', spec.folder);
-    const inside = [s.dir, v.meta, v.data, kitPathOf(s)].find((p) => isInside(p, spec.folder));
+    const inside = [s.dir, kitPathOf(s)].find((p) => isInside(p, spec.folder));
     if (inside !== undefined) {
       refuse(`${inside} is inside the target ${spec.folder}: give the target its own directory`);
     }
-    const [a, b] = [v.data, spec.folder].map((path) => fs.statSync(nearestExisting(path)).dev);
-    if (a === b && !isBlockDevice(v.data)) {
-      s.warn(`${spec.folder} is on the same file system as ${v.data}, and would be lost with it`);
-    }
+  }
+
+  const findings = targetFindings(policy.targets, isNew ? [] : policy.targets,
+    { devices: v, isCluster: s.args.flag('members') });
+  for (const { text, stopsSetup } of findings) {
+    if (stopsSetup) refuse(text);
+    s.warn(text);
   }
 }
 
@@ -150,21 +146,9 @@ function checkStoredPolicy(s: Setup, stored: Stored, wanted: WantedPolicy): void
     + `or change it with "scoutfs archive policy -p ${dir} FILE"`);
 }
 
-/** Whether a reboot or systemd-tmpfiles can delete it. */
-function isTemporary(path: string): boolean {
-  return !isBlockDevice(path) && (TEMPORARY_DIRS.some((dir) => isInside(path, dir)) ||
-    /^(tmpfs|ramfs)$/.test(mountOf(futurePath(path), mountTable())?.type ?? ''));
-}
-
-function checkNewLocations(v: VolumePlan, specs: WantedPolicy['testable']): void {
+function checkDistinct(specs: WantedPolicy['testable']): void {
   const directories = specs.filter((spec) => spec.kind === 'folder');
   for (const { name, folder } of directories) {
-    // A volume that is temporary itself is only a trial.
-    if (isTemporary(folder) && !isTemporary(v.data)) {
-      refuse(`target ${name}: ${folder} is temporary storage, so released files would be lost: `
-        + 'choose a permanent directory');
-    }
-
     const first = directories.find((each) => futurePath(each.folder) === futurePath(folder));
     if (first?.name !== name) {
       refuse(`targets ${first?.name ?? ''} and ${name} are the same directory: give each its own`);
@@ -194,8 +178,10 @@ Promise<void> {
   }
 }
 
-async function createArchive({ dir, host, io }: Setup, policyPath: string): Promise<void> {
-  const file = readPolicyFile(policyPath);
+/** @param given its revision line is recorded, so that it can be edited and stored again */
+async function createArchive(s: Setup, given: PolicyFile): Promise<void> {
+  const { dir, host, io } = s;
+  const file = { ...readPolicyFile(policyPathOf(s)), origin: given.origin };
   await using volume = await openMountedVolume(dir);
   await initVolume(host.archiveHost(volume, io), file);
   await host.startAgent(volume.ident);
@@ -219,11 +205,10 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   if (difference !== null) {
     refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
   }
-  await checkLocations(s, v, file.policy);
-  if (s.args.flag('members')) warnOfLocalTargets(s, file.policy);
+  await checkLocations(s, v, file.policy, v.isNew || !isWritten);
   if (v.isNew || !isWritten) {
     await checkUnclaimed(s, v, wanted);
-    checkNewLocations(v, testable);
+    checkDistinct(testable);
   }
   if (stored === null && isKnown) check();
   const ifNew = isKnown ? '' : ', unless the volume has an archive';
@@ -242,7 +227,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       run: async () => {
         if (found !== null) return;
         await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
-        createFile(path, file.text);
+        createFile(path, editableCopy(file, s.io.env.random));
       } },
   ];
   const create: Step[] = [
@@ -250,7 +235,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       isDone: stored !== null,
       run: async () => {
         const now = await storedArchive(s);
-        if (now === null) await keepingAlive(() => createArchive(s, path));
+        if (now === null) await keepingAlive(() => createArchive(s, file));
         else checkStoredPolicy(s, now, wanted);
       } },
     kitStep(s, stored),
@@ -271,7 +256,7 @@ Promise<ArchivePlan> {
   const stored = isMounted ? await storedArchive(s) : null;
   if (kitPath !== undefined) {
     const kit = readGivenKit(s, resolve(kitPath));
-    await checkLocations(s, v, kit.policy);
+    await checkLocations(s, v, kit.policy, false);
     return planRebuild(s, v, stored, kit, resolve(kitPath));
   }
 

@@ -5,7 +5,6 @@
  * copied image has the same super block, and a host that mounted it would corrupt the volume.
  */
 import * as fs from 'node:fs';
-import type { Policy } from '../../archiver.js';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { BroadcastProbe } from '../../disk/broadcast_probe.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
@@ -36,14 +35,6 @@ export function checkShareable(s: Setup, d: Devices): void {
     refuse(`${text}: use shared block devices; see "Clusters" in reference/setup.md of the manual`);
   }
   s.warn(text);
-}
-
-export function warnOfLocalTargets(s: Setup, { targets }: Policy): void {
-  for (const spec of targets) {
-    if (spec.kind !== 'folder' || !isOnLocalDisk(spec.folder)) continue;
-    s.warn(`target ${spec.name} is on a local disk: every host must mount the same shared storage `
-      + `at ${spec.folder}, not a copy; an NFS export from this host fails while the host is down`);
-  }
 }
 
 export async function checkRoomForMounts(s: Setup, meta: string, mountsNr: number): Promise<void> {

@@ -4,7 +4,8 @@
  * Invariant: a volume that has an archive is not rebuilt again, and no archive is taken over.
  */
 import * as fs from 'node:fs';
-import { checkAccess, openMountedVolume, readTenure, writeTenure } from '../../archiver.js';
+import { checkAccess, editableCopy, openMountedVolume, readTenure, writeTenure }
+  from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -19,7 +20,7 @@ import { accessText, kitTitle, openTipAdvice, rebuildSummary } from '../operatio
 import { SAMPLED_CONTAINERS, verifyTargets, withContextAt } from '../operations/verify.js';
 import type { Setup, Step } from './plan.js';
 import { conflict, openTargets, policyPathOf, rebuildLogOf, refuse, siteOf } from './plan.js';
-import { policyDifference, withOwnComment } from './policy.js';
+import { policyDifference } from './policy.js';
 import type { ArchivePlan, Stored } from './stored_archive.js';
 import { namesOf, storedArchive } from './stored_archive.js';
 import type { VolumePlan } from './volume.js';
@@ -94,7 +95,7 @@ export function installKitStep(s: Setup, kit: Kit): Step {
     text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
     run: () => {
       installKit(kit, { ...s.io, out: () => undefined });
-      if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
+      if (!fs.existsSync(path)) createFile(path, editableCopy(kit, s.io.env.random));
     } };
 }
 

@@ -28,7 +28,7 @@ import { admissionSteps } from './admission.js';
 import { planArchive } from './archive.js';
 import { whyBlocked } from './cluster_blocked.js';
 import { checkNotBusy, membersStep, startMount } from './cluster_mount.js';
-import { checkRoomForMounts, checkShareable, warnOfLocalTargets } from './cluster_storage.js';
+import { checkRoomForMounts, checkShareable } from './cluster_storage.js';
 import { fenceRecordStep } from './cluster_summary.js';
 import type { FencingPlan } from './fencing.js';
 import { planFencing } from './fencing.js';
@@ -45,6 +45,7 @@ import { checkOutside, policyPathOf, refuse } from './plan.js';
 import { DUMP_DIR, planServices } from './services.js';
 import { storedArchive } from './stored_archive.js';
 import { planUpdatedb } from './updatedb.js';
+import { targetFindings } from './target_checks.js';
 import type { VolumePlan } from './volume.js';
 import { chooseDevices, planVolume } from './volume.js';
 
@@ -117,7 +118,9 @@ async function planGrowth(host: Host, members: readonly number[]): Promise<HostP
   if (stored !== null) {
     const { policy } = await currentKit(s);
     await checkFoldersRespond(policy);
-    warnOfLocalTargets(s, policy);
+    const findings =
+      targetFindings(policy.targets, policy.targets, { devices: v, isCluster: true });
+    for (const { text } of findings) s.warn(text);
   }
 
   const fencing = await planFencing(s, { members, join: null, changingFsid: v.fsid });

@@ -121,21 +121,13 @@ Promise<Fields> {
   return { encrypt: [first.recipient, recovery.recipient], identity };
 }
 
-const storeComment = (s: Setup): string =>
-  `#   scoutfs archive policy -p ${shellWord(s.dir)} ${policyPathOf(s)}`;
-
-/** The comment in a kit's policy names the mount point and the file of the original volume. */
-export const withOwnComment = (s: Setup, text: string): string =>
-  text.replace(/^# {3}scoutfs archive policy -p .*$/m, () => storeComment(s));
-
 function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
   const lines = targetsOf(s).flatMap(({ name, isS3, location }) => {
     const fields: Fields = { ...isS3 ? { s3: location, ...s3 } : { folder: location }, ...common };
     return [`  ${name}:`, ...Object.entries(fields).filter(([, value]) => value !== undefined)
       .map(([key, value]) => `    ${key}: ${JSON.stringify(value)}`)];
   });
-  const text = ['# After a change, store this file in the volume:',
-    storeComment(s), 'targets:', ...lines,
+  const text = ['targets:', ...lines,
     'after: 5m', RECALL_LINE, 'release: {high: 85%, low: 75%}', 'keep: 30d', ''].join('\n');
   try {
     return readPolicy(Buffer.from(text), '--target');
@@ -154,9 +146,6 @@ export async function generatePolicy(s: Setup): Promise<WantedPolicy> {
   if (hasS3 && !args.flag('s3-keys')) {
     throw new UsageError('an S3 target needs --s3-keys FILE, with the lines '
       + "'aws_access_key_id = ID' and 'aws_secret_access_key = SECRET'");
-  }
-  if (hasS3 && !args.flag('encrypt')) {
-    s.warn('without --encrypt the bucket gets plain text, and it cannot be encrypted later');
   }
   const made: Pick<WantedPolicy, 'steps' | 'spare'> = { steps: [], spare: [] };
   const profile = args.value('profile');

@@ -6,15 +6,12 @@
  */
 import { Context, openMountedVolume } from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
-import { readSafe } from '../../env/os/proc.js';
 import { silentLog } from '../../observe/log.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { printable, shellWord } from '../../util/text.js';
 import { effectsOf } from '../archive/effects.js';
 import { outdatedKitText } from '../archive/kit_file.js';
 import type { Setup } from './plan.js';
-import { policyPathOf } from './plan.js';
-import { policyDifference } from './policy.js';
 
 function withContext<T>(s: Setup, use: (ctx: Context) => Promise<T>): Promise<T> {
   return keepingAlive(async () => {
@@ -32,14 +29,10 @@ export function isDegraded(s: Setup): Promise<boolean> {
   });
 }
 
-function removalAdvice(s: Setup, { policyText }: Context, name: string): string {
-  const [dir, path] = [shellWord(s.dir), policyPathOf(s)];
-  // An outdated file would undo later changes of the policy.
-  const isCurrent = policyDifference(policyText, readSafe(path)) === null;
-  const file = isCurrent ? path : 'FILE';
-  return `if target ${name} is lost for good, ${
-    isCurrent ? '' : `run "scoutfs archive policy -p ${dir} > FILE", `}remove it from ${file}, and `
-    + `run "scoutfs archive policy -p ${dir} ${file}" and `
+function removalAdvice(s: Setup, name: string): string {
+  const dir = shellWord(s.dir);
+  return `if target ${name} is lost for good, run "scoutfs archive policy -p ${dir} > FILE", `
+    + `remove it from FILE, and run "scoutfs archive policy -p ${dir} FILE" and `
     + `"scoutfs archive forget -p ${dir} ${name}"`;
 }
 
@@ -54,7 +47,7 @@ export function inspectArchive(s: Setup, isTakingOver = false): Promise<string |
     const { reachable, unreachable } = await ctx.catalogue.list();
     const advice = reachable.length === 0 ? [] : ctx.policy.targets
       .filter(({ name }) => !reachable.some((target) => target.name === name))
-      .map(({ name }) => removalAdvice(s, ctx, name));
+      .map(({ name }) => removalAdvice(s, name));
     for (const text of [...unreachable, ...advice, await outdatedKitText(ctx, s.dir)]) {
       if (text !== null) s.warn(text);
     }

@@ -24,6 +24,7 @@ import { permitWithoutChange } from '../policy/permit.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import { targetsOnlyIn } from '../policy/policy.js';
 import { nextRevision, stampOf } from '../policy/revision.js';
+import type { Origin } from '../policy/revision_line.js';
 import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
 import { verifyOnline } from '../stage/conflict.js';
 import { StageService } from '../stage/stage.js';
@@ -49,6 +50,7 @@ import { targetsWithCopies } from './losses/evidence.js';
 import { permitChange } from './losses/survey.js';
 import { checkAgentsFollow } from './older_agents.js';
 import { revisionOfChange } from './policy_revision.js';
+import { recordSource } from './policy_sources.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;
 /** Catalogue parts and owner records, in all forms. */
@@ -57,6 +59,8 @@ const CATALOGUE_KEY = /^n\/(\d{12}\.\d+-[0-9a-f]{16}|owner\.\d+)\./;
 export interface PolicyFile {
   policy: Policy;
   text: string;
+  /** From the file's revision line, which `text` lacks. */
+  origin?: Origin | undefined;
 }
 
 /** Enough to reach a target before there is a volume. */
@@ -216,7 +220,8 @@ export async function checkUninitialized(effects: Effects): Promise<string | nul
 }
 
 /** Can be run again after a failure. @returns the archive's id */
-export async function initArchive(effects: Effects, { policy, text }: PolicyFile): Promise<string> {
+export async function initArchive(effects: Effects, { policy, text, origin }: PolicyFile):
+Promise<string> {
   for (const spec of policy.targets) await proveKeys(effects, spec);
   await checkLockable(effects, policy.targets);
   await checkUnclaimed(effects, policy.targets, await checkUninitialized(effects));
@@ -231,6 +236,7 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   await startAtPresent(effects.volume, state, effects.catalogue?.limits?.sliceInodes);
   const created = nowMs(effects.clock);
   const revision = nextRevision(0, created);
+  if (origin !== undefined) await recordSource(state, policy, origin);
   await state.initialize({ id, created }, permitWithoutChange(text), null, revision);
   await state.remove(STATE.init);
   return id;

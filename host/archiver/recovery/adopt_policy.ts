@@ -12,6 +12,7 @@ import { lossesOfRestoredPolicy, permitAdoption } from '../commands/losses/surve
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storeAdoptedPolicy } from '../commands/setup.js';
+import { changeLine, policyChanges } from '../policy/changes.js';
 import { targetsLeaving, targetsOnlyIn } from '../policy/policy.js';
 import { digestOf, knownRevision, newestStamp, stampOf } from '../policy/revision.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -84,6 +85,7 @@ async function storeGivenPolicy(ctx: Context, given: GivenPolicy, recovery: Reco
   });
   recovery.progress.stop();
   for (const warning of permit.warnings) ctx.log.warn(warning);
+  for (const change of policyChanges(ctx.policy, given.policy)) ctx.log.warn(changeLine(change));
   await given.publishing(() => storeAdoptedPolicy(ctx, permit, recovery.recoveredRevision));
 
   const leaving = targetsLeaving(ctx.policy, given.policy);

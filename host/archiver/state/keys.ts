@@ -54,6 +54,17 @@ export const STATE = {
       + '`spare`',
     ifLost: restored('it is copied from `spare`'),
   }),
+  sources: stateKey('arc.sources', {
+    decode: advisory(object({ files: list(tuple(textOf, textOf)) })),
+    meaning: 'for the last 100 policy `files` that were stored: the id in the revision line, and '
+      + 'the digest of the policy',
+    ifLost: gone('a file that is edited again counts as outdated; print a new one'),
+  }),
+  changing: stateKeys('arc.changing.ID', {
+    decode: advisory(object({ serial: countOf })),
+    meaning: 'the lock of a command that stores a policy; its `serial` grows every second',
+    ifLost: gone('two commands can store a policy at the same time'),
+  }),
   init: stateKey('arc.init', {
     decode: object({ id: textOf }),
     meaning: 'the `id` that an unfinished `init` has chosen',

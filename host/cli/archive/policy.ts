@@ -3,33 +3,36 @@
  * of a file needs no archive, so a policy can be tried before `init`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
-import { outdatedKitText } from '../../admin/archive/kit_file.js';
-import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
-import { holdText, keepChangeText } from '../../admin/operations/keep_text.js';
-import { publishingTargets } from '../../admin/operations/no_targets.js';
-import {
-  Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
-  newTargets, storePolicy,
-} from '../../archiver.js';
+import { checkPolicyFile, readPolicyFile } from '../../admin/archive/policy_file.js';
+import { keepChangeText } from '../../admin/operations/keep_text.js';
+import { changePolicy, outdatedText, printChanges, warnOfTargets }
+  from '../../admin/setup/policy_change.js';
+import { Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText }
+  from '../../archiver.js';
 import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
+import { WARNING } from '../../disk/advice.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
-
-function ruleText({ copies, release, ...conditions }: Rule): string {
-  const when = Object.entries(conditions).map(([key, value]) =>
-    `${key} ${typeof value === 'number' ? bytesText(value) : value.join(', ')}`);
-  const what = copies.length === 0 ? 'no copy' : copies.join(', ');
-  return printable(`${when.length === 0 ? 'all other files' : when.join('; ')} -> ${what}`
-    + (release || copies.length === 0 ? '' : ', never released'));
-}
 
 async function showDryRun(volume: MountedVolume, file: PolicyFile, io: CommandIo):
 Promise<number> {
   const { policy } = file;
   const warnings = await checkPolicyFile(file, volume, io);
+  await using ctx = await Context.open(effectsOf(volume, io)).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+    return null;
+  });
+  const changes = ctx === null ? [] : printChanges(ctx, file, io);
+  warnings.push(...await warnOfTargets(volume, file, ctx?.policy.targets ?? [], io));
+
+  const outdated = ctx && await outdatedText(ctx, file);
+  if (outdated !== null) {
+    io.err(WARNING + outdated);
+    warnings.push(outdated);
+  }
+
   let inodes = 0;
   const result = await withProgress(io, (progress) => { progress.count('inodes', inodes); },
     () => dryRun(effectsOf(volume, io), policy, (count) => { inodes = count; }));
@@ -43,50 +46,36 @@ Promise<number> {
   io.out(`would be released now: ${amountText(result.release)}`);
   io.out(`can be released when space is needed: ${amountText(result.releasable)}`);
   if (result.unreadable > 0) io.out(`unreadable inodes: ${result.unreadable}`);
-  await using ctx = await Context.open(effectsOf(volume, io)).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
-    return null;
-  });
   const shorterKeep = ctx && await keepChange(ctx, policy.keepMs);
   if (ctx !== null && shorterKeep !== null) io.out(keepChangeText(shorterKeep, ctx.now()));
-  io.result(snakeCase({ dryRun: true, ...result, shorterKeep, warnings }, ['targets']) as object);
+  io.result(snakeCase({ dryRun: true, ...result, changes, shorterKeep, warnings },
+    ['targets']) as object);
   return 0;
 }
 
 async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, confirm: boolean,
   io: CommandIo): Promise<number> {
-  const warnings = await checkPolicyFile(file, volume, io);
-  const added = await newTargets(ctx, file.policy);
-  const { permit, warnings: notes } = await checkPolicyChange(ctx, file.text, added, { confirm });
-  const shorterKeep = await keepChange(ctx, file.policy.keepMs);
-  createFolders(added, file.policy.targets);
-  await publishingTargets(volume, file.policy.targets,
-    () => storePolicy(ctx, permit, added, { confirm }));
-  await using next = await Context.open(ctx.effects);
-  const { hold } = await keepInForce(next);
-  if (shorterKeep !== null) notes.push(keepChangeText(shorterKeep, ctx.now()));
-  if (hold !== null) notes.push(holdText(hold));
-  notes.push(...await checksumWarnings(ctx.effects, file.policy));
-  const outdatedKit = await outdatedKitText(next, volume.root.path);
-  if (outdatedKit !== null) notes.push(outdatedKit);
-  for (const note of notes) ctx.log.warn(note);
+  const { changes, added, shorterKeep, warnings } =
+    await changePolicy(ctx, volume, file, io, { confirm });
+
   io.out('Stored the policy. Running agents apply it within seconds.');
   io.result({ stored: true, new_targets: added.map((spec) => spec.name),
-    shorter_keep: snakeCase(shorterKeep), warnings: [...warnings, ...notes] });
+    changes: snakeCase(changes), shorter_keep: snakeCase(shorterKeep), warnings });
   return 0;
 }
 
 export const policyCommand = archiveCommand({
   name: 'policy',
   args: ['[FILE]'],
-  description: 'Print the policy, or test the targets of a new one and store it',
+  description: 'Print the policy, or check an edited copy, show its changes and store it',
   options: [
     { short: 'n', long: 'dry-run',
-      description: 'Count files and bytes per rule and what would be released; change nothing' },
+      description: 'Show the changes, files per rule and what would be released; store nothing' },
     { long: 'confirm',
       description: 'Apply a shorter keep now, and give up history that a target takes with it' },
   ],
   examples: [
+    ['Print a copy to edit', 'scoutfs archive policy -p /mnt/archive > policy.yaml'],
     ['Preview a new policy', 'scoutfs archive policy -p /mnt/archive --dry-run policy.yaml'],
   ],
   run: async (args, io) => {
@@ -100,7 +89,7 @@ export const policyCommand = archiveCommand({
       const stored = { policy: ctx.policy, text: ctx.policyText };
       if (args.flag('dry-run')) return showDryRun(volume, stored, io);
       if (file !== null || confirm) return change(ctx, volume, file ?? stored, confirm, io);
-      io.write(ctx.policyText.endsWith('\n') ? ctx.policyText : `${ctx.policyText}\n`);
+      io.write(editableCopy(stored, io.env.random));
       io.result({ text: ctx.policyText, policy: snakeCase(ctx.policy) });
       return 0;
     });

@@ -1,0 +1,103 @@
+/**
+ * Changes the policy of a running site, for `archive policy` and for `setup`.
+ *
+ * Invariants
+ *   - the changes are printed before anything is stored
+ *   - the policy is replaced only if it is still the one that was checked and compared
+ */
+import type { MountedVolume, PolicyChange, PolicyFile, TargetSpec } from '../../archiver.js';
+import {
+  Context, changeLine, checkPolicyChange, checksumWarnings, isOutdated, keepChange, keepInForce,
+  newTargets, policyChanges, recordSource, storePolicy, withPolicyLock,
+} from '../../archiver.js';
+import type { KeepChange } from '../../archiver.js';
+import { WARNING } from '../../disk/advice.js';
+import { errnoError } from '../../observe/errors.js';
+import { outdatedKitText } from '../archive/kit_file.js';
+import { checkPolicyFile, createFolders } from '../archive/policy_file.js';
+import type { ToolIo } from '../io.js';
+import { holdText, keepChangeText } from '../operations/keep_text.js';
+import { publishingTargets } from '../operations/no_targets.js';
+import { storageOf, targetFindings } from './target_checks.js';
+
+export interface ChangedPolicy {
+  changes: PolicyChange[];
+  added: TargetSpec[];
+  shorterKeep: KeepChange | null;
+  /** They have been printed. */
+  warnings: string[];
+}
+
+/** Why storing the file is refused; null if it is not. */
+export async function outdatedText(ctx: Context, { policy, origin }: PolicyFile):
+Promise<string | null> {
+  if (origin === undefined || !await isOutdated(ctx, policy, origin)) return null;
+
+  const [cause, line] = origin.base === null
+    ? ["this host's policy.yaml has no revision and may be outdated", 'first line']
+    : ["the file is outdated or another volume's", 'scoutfs-revision line'];
+  const [first] = policyChanges(ctx.policy, policy);
+  return `${cause}, so it could undo a later change${first === undefined ? '' : ` (${first.text})`}`
+    + `: repeat your edit in a new copy from 'scoutfs archive policy', or delete the file's `
+    + `${line} to store it anyway`;
+}
+
+/** Prints the findings of `setup` as warnings. @param present the targets in force */
+export async function warnOfTargets(volume: MountedVolume, { policy }: PolicyFile,
+  present: readonly TargetSpec[], io: ToolIo): Promise<string[]> {
+  const findings = targetFindings(policy.targets, present, await storageOf(volume));
+  for (const { text } of findings) io.err(WARNING + text);
+  return findings.map(({ text }) => text);
+}
+
+export function printChanges(ctx: Context, { policy }: PolicyFile, io: ToolIo): PolicyChange[] {
+  const changes = policyChanges(ctx.policy, policy);
+  for (const change of changes) {
+    const line = changeLine(change);
+    io.out(change.reducesProtection ? io.style('yellow', line) : line);
+  }
+  return changes;
+}
+
+async function notesAfterChange(ctx: Context, volume: MountedVolume, file: PolicyFile,
+  shorterKeep: KeepChange | null): Promise<string[]> {
+  await using next = await Context.open(ctx.effects);
+  const { hold } = await keepInForce(next);
+
+  return [shorterKeep && keepChangeText(shorterKeep, ctx.now()), hold && holdText(hold),
+    ...await checksumWarnings(ctx.effects, file.policy),
+    await outdatedKitText(next, volume.root.path)].filter((note) => note !== null);
+}
+
+/**
+ * Checks a policy, prints what it changes, and stores it.
+ * @param file needs no `origin` if it was made from `ctx.policyText`
+ * @throws EBUSY if the file is outdated, or the policy has changed since `ctx` was opened
+ */
+export async function changePolicy(ctx: Context, volume: MountedVolume, file: PolicyFile,
+  io: ToolIo, { confirm = false } = {}): Promise<ChangedPolicy> {
+  const { policy, text, origin } = file;
+  const outdated = await outdatedText(ctx, file);
+  if (outdated !== null) throw errnoError('EBUSY', outdated);
+
+  const warnings = await checkPolicyFile(file, volume, io);
+  const added = await newTargets(ctx, policy);
+  const { permit, warnings: notes } = await checkPolicyChange(ctx, text, added, { confirm });
+  const shorterKeep = await keepChange(ctx, policy.keepMs);
+
+  const changes = printChanges(ctx, file, io);
+  warnings.push(...await warnOfTargets(volume, file, ctx.policy.targets, io));
+
+  await withPolicyLock(ctx, async () => {
+    await ctx.state.checkPermit(permit);
+    createFolders(added, policy.targets);
+    await publishingTargets(volume, policy.targets,
+      () => storePolicy(ctx, permit, added, { confirm }));
+    if (origin !== undefined) await recordSource(ctx.state, policy, origin);
+  });
+  await volume.sync();
+
+  notes.push(...await notesAfterChange(ctx, volume, file, shorterKeep));
+  for (const note of notes) ctx.log.warn(note);
+  return { changes, added, shorterKeep, warnings: [...warnings, ...notes] };
+}

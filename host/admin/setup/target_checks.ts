@@ -1,0 +1,109 @@
+/**
+ * Finds the targets that would not protect a site. `setup` and every later change of the policy
+ * share these checks. Only `setup` refuses: scripts rely on the others to accept such a policy.
+ */
+import * as fs from 'node:fs';
+import type { MountedVolume, TargetSpec } from '../../archiver.js';
+import { dumpSettingsOf, exposesFiles } from '../../archiver.js';
+import { readControl } from '../../env/os/control_access.js';
+import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import { controlDirOf, listMounts } from '../../env/os/rundir.js';
+import { printable } from '../../util/text.js';
+import { isOnLocalDisk } from './cluster_storage.js';
+import { isBlockDevice } from './device_names.js';
+import type { Devices } from './plan.js';
+import { futurePath, isInside, nearestExisting } from './plan.js';
+
+const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
+const CONTROL_WAIT_MS = 5000;
+
+export interface SiteStorage {
+  /** Null if the mount does not tell. */
+  devices: Devices | null;
+  /** Quorum members are on more than one host. */
+  isCluster: boolean;
+}
+
+export interface TargetFinding {
+  text: string;
+  stopsSetup: boolean;
+}
+
+type Directory = Extract<TargetSpec, { kind: 'folder' }>;
+
+const warning = (text: string): TargetFinding => ({ text: printable(text), stopsSetup: false });
+const fault = (text: string): TargetFinding => ({ text: printable(text), stopsSetup: true });
+
+export async function storageOf({ ident }: MountedVolume): Promise<SiteStorage> {
+  const mount = listMounts().find((each) => each.ident === ident);
+  const files = await readControl(controlDirOf(ident), ['debug/members'], CONTROL_WAIT_MS);
+  const addresses = files?.get('debug/members')?.match(/\b\d+(?:\.\d+){3}(?=:\d)/g) ?? [];
+
+  return { devices: mount === undefined ? null : { meta: mount.metaDevice, data: mount.dataDevice },
+    isCluster: new Set(addresses.filter((address) => !address.startsWith('127.'))).size > 1 };
+}
+
+/** Whether a reboot or systemd-tmpfiles can delete it. */
+function isTemporary(path: string): boolean {
+  return !isBlockDevice(path) && (TEMPORARY_DIRS.some((dir) => isInside(path, dir)) ||
+    /^(tmpfs|ramfs)$/.test(mountOf(futurePath(path), mountTable())?.type ?? ''));
+}
+
+function* deviceFindings({ name, folder }: Directory, { meta, data }: Devices, isNew: boolean):
+Generator<TargetFinding> {
+  const inside = [meta, data].find((path) => isInside(path, folder));
+  if (inside !== undefined) {
+    yield fault(`${inside} is inside the target ${folder}: give the target its own directory`);
+  }
+
+  // A volume that is temporary itself is only a trial.
+  if (isNew && isTemporary(folder) && !isTemporary(data)) {
+    yield fault(`target ${name}: ${folder} is temporary storage, so released files would be lost: `
+      + 'choose a permanent directory');
+  }
+
+  const [a, b] = [data, folder].map((path) => fs.statSync(nearestExisting(path)).dev);
+  if (isNew && a === b && !isBlockDevice(data)) {
+    yield warning(`${folder} is on the same file system as ${data}, and would be lost with it`);
+  }
+}
+
+function* encryptionFindings(spec: TargetSpec, all: readonly TargetSpec[]):
+Generator<TargetFinding> {
+  if (exposesFiles(spec, all)) {
+    yield warning(`target ${spec.name} gets plain text, unlike the encrypted targets, and it `
+      + "cannot be encrypted later: replace it with a target that has their 'encrypt' and "
+      + "'identity'");
+  } else if (spec.kind === 's3' && spec.encrypt === undefined) {
+    yield warning(`target ${spec.name}: without encryption (--encrypt, or 'encrypt' in the policy) `
+      + 'the bucket gets plain text, and it cannot be encrypted later');
+  }
+}
+
+/**
+ * Call `checkFoldersRespond` first.
+ * @param present the targets in force. What cannot be corrected in them is not reported again.
+ */
+export function targetFindings(targets: readonly TargetSpec[], present: readonly TargetSpec[],
+  { devices, isCluster }: SiteStorage): TargetFinding[] {
+  const findings: TargetFinding[] = [];
+  if (targets.length > 0 && targets.every((spec) => dumpSettingsOf(spec) === null)) {
+    findings.push(warning('no target receives metadata dumps, so they stay on this host: give one '
+      + "a key such as 'dumps: {every: 7d, keep: 2}'"));
+  }
+
+  for (const spec of targets) {
+    const was = present.find(({ name }) => name === spec.name);
+    if (was === undefined) findings.push(...encryptionFindings(spec, [...present, ...targets]));
+    if (spec.kind !== 'folder') continue;
+
+    const isNew = was?.kind !== 'folder' || was.folder !== spec.folder;
+    if (devices !== null) findings.push(...deviceFindings(spec, devices, isNew));
+    if (isCluster && isOnLocalDisk(spec.folder)) {
+      findings.push(warning(`target ${spec.name} is on a local disk: every host must mount the `
+        + `same shared storage at ${spec.folder}, not a copy; an NFS export from this host fails `
+        + 'while the host is down'));
+    }
+  }
+  return findings;
+}

@@ -1,0 +1,39 @@
+/**
+ * Decides whether a policy file would undo a change that its author has not seen.
+ *
+ * A file has seen the policy that was last stored from it, or else the one that it was printed
+ * from. It is current if that is the volume's policy. The record of stored files is an xattr of its
+ * own, which a change by an earlier release leaves intact.
+ *
+ * Invariant: without its record, a file is judged by the policy that it was printed from.
+ */
+import { policyChanges } from '../policy/changes.js';
+import type { Policy } from '../policy/policy.js';
+import { digestOf, nextRevision } from '../policy/revision.js';
+import type { Origin } from '../policy/revision_line.js';
+import { isStoredFrom } from '../policy/revision_line.js';
+import { STATE } from '../state/keys.js';
+import type { State } from '../state/state.js';
+import type { Context } from '../store/context.js';
+
+const SOURCES_MAX = 100;
+
+export async function isOutdated(ctx: Context, next: Policy, origin: Origin): Promise<boolean> {
+  const present = digestOf(ctx.policy);
+  if (digestOf(next) === present || isStoredFrom(ctx.policyText, origin)) return false;
+
+  const sources = await ctx.state.get(STATE.sources);
+  const seen = sources?.files.find(([copy]) => copy === origin.copy)?.[1] ?? origin.base;
+  if (seen !== null) return seen !== present;
+
+  // Such a file may well be current, so it is refused only where the doubt is dangerous.
+  const isFirstPolicy = ctx.policyRevision === nextRevision(0, ctx.archive.created);
+  return !isFirstPolicy && policyChanges(ctx.policy, next).some((each) => each.reducesProtection);
+}
+
+/** Records that the volume's policy comes from that file. */
+export async function recordSource(state: State, policy: Policy, { copy }: Origin): Promise<void> {
+  const others = (await state.get(STATE.sources))?.files.filter(([each]) => each !== copy) ?? [];
+  const own: [string, string] = [copy, digestOf(policy)];
+  await state.set(STATE.sources, { files: [own, ...others].slice(0, SOURCES_MAX) });
+}
