@@ -2,6 +2,8 @@
  * The families of xattrs that are not used through `State` (`keys.ts`), by the inode that has them.
  * Their values are read in bulk, in pages or by the daemon, so each names the module that decodes
  * it. Run `npm run man` after a change.
+ *
+ * All state is in xattrs, because they change atomically and need no space on the data device.
  */
 import { family, gone, restored, rewritten } from './family.js';
 

@@ -90,7 +90,10 @@ export async function newLedger(ctx: Store): Promise<bigint> {
   }
 }
 
-/** @param gmacCheck replaces the comparison of the SHA-256 */
+/**
+ * @param gmacCheck replaces the comparison of the SHA-256. It shows that the target has the bytes
+ * that were hashed; if a faulty CPU has miscalculated their SHA-256, `verify` finds that later.
+ */
 async function* compared(pipeline: Pipeline, o: ObjectId, chunks: AsyncIterable<Uint8Array>,
   expected: { size: number; sha256: string }, gmacCheck?: GmacCheck):
 AsyncGenerator<Uint8Array, void> {
