@@ -3,6 +3,14 @@
  *
  * A workload's data and its number of operations both grow with `scale`, so the cost per operation
  * should stay the same. Every workload reads its data back, and a script fails on wrong data.
+ *
+ * At size 1:
+ *   sqlite  20,000 rows of 1 kB, loaded 1,000 per transaction, and 1,000 scattered updates, 100 per
+ *           transaction, with a rollback journal
+ *   git     2,000 files of 0.5 to 30 kB, one of them modified
+ *   image   the same files in a sparse ext4 image of 128 MiB, and 2,048 direct writes by fio
+ *
+ * Scans and reads begin with the database or image evicted from the page cache.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

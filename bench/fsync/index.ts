@@ -4,6 +4,9 @@
  *
  * Invariant: an SMB round counts only if all files are intact and, on scoutfs, the mount has
  * counted at least one fsync per file.
+ *
+ * For SMB, `smbclient` extracts a tar file over the loopback interface, to a Samba share with `sync
+ * always = yes`.
  */
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,9 +1,30 @@
 /**
  * Measures the tools, the daemon and the archive manager on volumes with millions of files, and
- * compares the results with their targets. The method is in docs/performance.md.
+ * compares the results with their targets. The results are in docs/performance.md.
  *
  * The exit status is 1 if a row fails, times out or has a wrong result. A missed target is only
  * printed, because other load on the host can cause one.
+ *
+ * The rows of `--only`, with what each one times and then verifies:
+ *   check    a check of online files; no findings, and the inode count
+ *   dump     a dump, and its load onto the erased metadata device; the inode count and 100 files
+ *   repair   the repair of a zeroed root block, with offline files; the same
+ *   stat, random  see random.ts; sizes, contents and a sample of the changes
+ *   status   the command on a new mount while no file has a copy, against an empty archive;
+ *            the count
+ *   release  from the first agent's start until free space grows on a device that is 90% full; the
+ *            target has a container
+ *   rebuild, rebuild-speed  a rebuild into a new volume; the file count, 100 files, and one's data
+ *   rebuild-lost  see lost.ts; all originals are back, and the staged data of one
+ *   wait     a write of 20 MiB to a 32 MiB device, at least 5 s after an agent has started with the
+ *            pass due; the previous file was released, and the write began during the pass
+ *   memory   a whole audit and the first 5% of a base, with the catalogue's index paused; the lines
+ *            on the target. Growth later in a base goes unnoticed, unless `--base` is raised.
+ *   huge     from an agent's start until free space grows, and a read of the first byte, for a file
+ *            with piece hashes; the offline blocks and the byte
+ *
+ * A directory has 100 files. Archived volumes have 1,000 released files per directory, and 10,000
+ * per container.
  */
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';

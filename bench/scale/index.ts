@@ -12,6 +12,9 @@
  * Messages are the requests and responses that the leader sends and receives. Commits are super
  * block writes. Both are exact. The leader's CPU time is its share of the profiler's samples,
  * times the CPU time of this process, so other load on the machine has little effect on it.
+ *
+ * Device operations take 0.5 ms on average, and each mount works for 10 simulated seconds. JIT
+ * compilation raises the CPU time of short runs.
  */
 import { Session } from 'node:inspector/promises';
 import type { Profiler } from 'node:inspector';

@@ -5,6 +5,9 @@
  * A segment stands for 1 GiB. Its tar headers and tape labels cannot shrink with it, so the whole
  * record takes the drive the time of 1 GiB. Other objects count with the same factor, and therefore
  * take longer than on a real drive.
+ *
+ * The small containers fit into the agent's buffers, so a real host can be slower. With two hosts,
+ * the agents start together on the backlog.
  */
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { runOnce } from '../../host/archiver/agent/once.js';

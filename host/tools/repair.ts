@@ -17,6 +17,9 @@
  *   - nothing is written once another host has mounted the volume (exclusion.ts)
  *
  * Design: decisions/0031-repair-by-rebuilding.md.
+ *
+ * Cost: up to four walks of the items, which check them, identify mismatches, write them and check
+ * the result. Unlike `check`, a repair reads ahead.
  */
 import { FLAG_IS_META_BDEV, LOCK_INODE_GROUP_NR, SUPER_BLKNO } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';

@@ -5,6 +5,11 @@
  *
  * Exits with 0 if no seed found a violation, or every mutation was detected; with 2 for bad
  * arguments; and with 1 otherwise.
+ *
+ * `--fsyncs` selects the fsync workload (crashes.ts), and `--restarts` adds restarts (restarts.ts).
+ * `--sync-log` turns the sync log on, and `--sync-log-data` also logs file data. Each mutation must
+ * be detected within seeds 1 to 200. A run reports how often each oracle was evaluated (`checks:`),
+ * and the tests require that all were.
  */
 import type { RunOptions } from './cluster.js';
 import { MUTATIONS, mutationNamed } from './mutations.js';

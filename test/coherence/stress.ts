@@ -8,6 +8,9 @@
  * Processes are killed at random and restarted. A hung operation is reported with the awaited locks
  * (`hang_report.ts`) and ends the run. Afterwards everything is unmounted and checked. Exits with 1
  * on any failure.
+ *
+ * One stale SEEK_END is tolerated (`late ends`), because the kernel ignores a reply that an
+ * invalidation has overtaken. So is, on Linux 7.3, an earlier size from stat during a size change.
  */
 import { fork } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';

@@ -7,6 +7,9 @@
  * The sides are `server` (with a hostile client), `client` (with a hostile server) and `quorum`.
  * Each seed is a separate simulation of a few thousand messages. Cases run under a supervisor, as
  * in volumes.ts. Exits with 1 if any case failed.
+ *
+ * A rejected message must change nothing, and an accepted one only what its sender may change.
+ * Nothing may crash, hang or flood the log.
  */
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';

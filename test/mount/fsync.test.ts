@@ -5,6 +5,10 @@
  * syncs it. The file's data is flushed while the mount writes its blocks. One flush covers those and
  * the server's blocks, and another the super block. The server gets the blocks it needs from the
  * mount's memory. With one slot, it reads the quorum block during each flush.
+ *
+ * Another mount flushes the metadata device itself, in parallel with the data device, and the
+ * server reads its blocks. Once the log tree has grown, a commit writes 9 or 10 blocks instead of
+ * 4, because each item type has its own leaf.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

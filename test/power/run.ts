@@ -12,6 +12,11 @@
  *
  * Prints statistics, and exits with 1 when there was a violation, or when too many cuts put nothing
  * at risk. Same seed, same run.
+ *
+ * Without the sync log, the surviving prefix must end at a commit. With it, a run fails if the
+ * fsync workload replays no record. When a commit follows a record, replaying the log on a copy of
+ * the device must give the same items and free extents as the commit. In random cuts, half of the
+ * mounts get a shrunken log or buffer.
  */
 import { parseArgs } from 'node:util';
 import type { SimVolumeOptions } from '../lib/simmount.js';

@@ -5,6 +5,8 @@
  *
  * 0.5.0.json is the interface of commit 1daa6a82. Its restart state and its timelines need a mount
  * too: see mounted/restart_release.test.ts.
+ *
+ * The first three snapshots are named by commit: `348689a` is 0.2.0. `0.3.0` is commit 46bc6e6.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

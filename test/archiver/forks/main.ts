@@ -8,6 +8,15 @@
  * `--start a,b` selects the states to start from (see `starts.ts`).
  * `--steps a,b` uses only these steps, and `--without a,b` all others (see `steps.ts`).
  * `--kills N` is the number of points at which each command is killed.
+ *
+ * The step `kill:N` kills the previous step's command after N writes. The steps `repack` and
+ * `purge` need the start `unpacked`. After each sequence, `keep` passes twice and a new volume is
+ * rebuilt. A state takes about 0.1 s of CPU time, and each further step multiplies the states by
+ * about 12.
+ *
+ * The steps call the product's own operations. The devices, the repair, the files on the host and
+ * the start of a continued run are simulated; `mounted/recover_interrupted` covers those. For the
+ * rollback of one device, the server's reaction is assumed, and `mounted/rollback` tests it.
  */
 import { parseArgs } from 'node:util';
 import { Explorer } from './explore.js';

@@ -4,6 +4,9 @@
  * The oracle of the drive and the changer is their interface, host/env/tape.ts. The oracle of the
  * archive is a manifest of the original tree. The volume and the agent run on the host. Node
  * starts slowly in the guest, so the verbs that only read the shared index run on the host too.
+ *
+ * It needs no KVM. `scripts/nightly` downloads Debian's kernel, unless `SCOUTFS_TEST_KERNEL=DIR`
+ * names an unpacked package.
  */
 import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';

@@ -5,6 +5,10 @@
  * No entry stores a seed, because any change to the manager changes the course of a seed. The slow
  * suite runs the scripted case (`test`), and the nightly run searches the simulators (`sim`,
  * `years`).
+ *
+ * The edits replace expressions in the compiled manager, and are loaded as switches, so one process
+ * runs them all. Only a failed assertion counts as a detection, not an exception. An entry with
+ * `sim` or `years` names the check of that simulator that must fail within 200 seeds.
  */
 import type { Fault } from '../sim/faults.js';
 import type { Check } from '../sim/site.js';

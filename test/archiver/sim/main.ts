@@ -12,6 +12,9 @@
  * `--stride N --offset I` limits `--every-step` to one of N shares of the steps.
  * `--remote` is `--progress` with a tape library that queues, and a host without a drive.
  * `--ignore REGEXP` continues after the violations that match.
+ *
+ * Runs with `--helping` leave out clock jumps, and the faults that destroy state or whole targets.
+ * `--every-step` takes about 7,000 runs in all, so each night runs another 14th of the steps.
  */
 import { parseArgs } from 'node:util';
 import { FAULTS } from './faults.js';

@@ -8,6 +8,9 @@
  * `--also purge` adds events to those of each seed.
  * `--length N` is the number of events in a run.
  * `--audit-all` restores every version after each event; the events stay the same.
+ *
+ * The events avoid double faults. Kills of agents and concurrent agents are left to `../sim/`.
+ * Purged bytes must be gone from every target, except an append-only one that `purge` has reported.
  */
 import { parseArgs } from 'node:util';
 import type { EventName } from './years.js';
