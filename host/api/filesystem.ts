@@ -207,7 +207,10 @@ export class Filesystem extends Descriptor {
     }
   }
 
-  /** Grows the volume to new totals, in blocks of 64 KiB and 4 KiB; 0 leaves a device unchanged. */
+  /**
+   * Grows the volume to new totals, in blocks of 64 KiB and 4 KiB; 0 leaves a device unchanged.
+   * @throws EINVAL if a host's device is too small, EAGAIN if a mount does not respond
+   */
   async resizeDevices(metaBlocks: bigint, dataBlocks: bigint): Promise<void> {
     await this.call('RESIZE_DEVICES',
       { newTotalMetaBlocks: metaBlocks, newTotalDataBlocks: dataBlocks });

@@ -21,6 +21,7 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { blockCrc, checkBlock, deviceBlocks, readBlock, sealBlock, writeBlock } from './block.js';
 import { LOCKED_TEXT, removeLock } from './lock_mark.js';
+import { shortDeviceError } from './short_device.js';
 
 /** A super block together with the bytes it was read from. */
 export interface RawSuper {
@@ -107,12 +108,12 @@ function checkSizes(dev: Device, sb: SuperBlock, meta: Device, data: Device): vo
   const metaBlocks = deviceBlocks(meta, 'large');
   const dataBlocks = deviceBlocks(data, 'small');
   if (sb.totalMetaBlocks > metaBlocks) {
-    throw bad(dev, `super block: total_meta_blocks ${sb.totalMetaBlocks} is more than ` +
-      `${meta.path} has (${metaBlocks})`);
+    throw shortDeviceError(meta, `${dev.path}: super block: total_meta_blocks ${
+      sb.totalMetaBlocks} is more than ${meta.path} has (${metaBlocks})`);
   }
   if (sb.totalDataBlocks > dataBlocks) {
-    throw bad(dev, `super block: total_data_blocks ${sb.totalDataBlocks} is more than ` +
-      `${data.path} has (${dataBlocks})`);
+    throw shortDeviceError(data, `${dev.path}: super block: total_data_blocks ${
+      sb.totalDataBlocks} is more than ${data.path} has (${dataBlocks})`);
   }
 }
 
@@ -140,18 +141,22 @@ export function checkRoles(meta: Device, metaSuper: SuperBlock, data: Device,
  */
 export async function readMetaSuper(meta: Device, data: Device,
   known: Pick<SuperBlock, 'fmtVers' | 'syncLog'>): Promise<SuperBlock> {
-  return decodeMetaSuper(meta, data, known, await readBlock(meta, 'small', SUPER_BLKNO));
+  const sb = decodeMetaSuper(meta, known, await readBlock(meta, 'small', SUPER_BLKNO));
+  checkSizes(meta, sb, meta, data);
+  return sb;
 }
 
-/** The same for a block that was already read. It removes a lock mark from `block`. */
-export function decodeMetaSuper(meta: Device, data: Device,
+/**
+ * The same for a block that was already read, without the comparison of sizes. It removes a lock
+ * mark from `block`.
+ */
+export function decodeMetaSuper(meta: Device,
   known: Pick<SuperBlock, 'fmtVers' | 'syncLog'>, block: Uint8Array): SuperBlock {
   const { sb } = decodeRawSuper(meta, block, 'EINVAL');
   checkVersion(meta, sb);
   if (storedVersion(sb) !== storedVersion(known)) {
     throw bad(meta, `format version changed from ${storedVersion(known)} to ${storedVersion(sb)}`);
   }
-  checkSizes(meta, sb, meta, data);
   return sb;
 }
 

@@ -10,7 +10,7 @@
  *    |connect --failed--> wait 100 ms   item still there? no: we have left
  *    |greet, serve --ended--> at once if it made progress, else after 100 ms
  *
- * The server's four requests go to injected handlers and are never given an error response. Source:
+ * The server's requests go to injected handlers and are never given an error response. Source:
  * client.md 2, 3, 7, 8; net.md 7.6.
  */
 import type { Clock } from '../env/clock.js';
@@ -21,14 +21,17 @@ import type { SharedBlock, SharedBlocks } from '../core/shared_blocks.js';
 import * as F from '../core/format.js';
 import type { FileLockRequest, FileLockResponse } from '../net/file_lock_messages.js';
 import { FileLockRequestCodec, FileLockResponseCodec } from '../net/file_lock_messages.js';
+import type { DeviceSizes, GrowthReport } from '../net/growth_messages.js';
+import { DeviceSizesCodec, GrowthReportCodec } from '../net/growth_messages.js';
 import type { HoldRequest, HoldResponse } from '../net/hold_messages.js';
 import { HoldRequestCodec, HoldResponseCodec } from '../net/hold_messages.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {
-  EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD,
-  NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
+  EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_DEVICE_SIZES,
+  NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD, NET_CMD_SYNC_LOG_LEASE, U64, commandName,
+  decode, encode,
 } from '../net/messages.js';
 import { KEY_MISMATCH } from '../net/key/cluster_key.js';
 import type { ClientIdentity } from '../net/net_client.js';
@@ -65,6 +68,8 @@ export interface ServerRequests {
   /** Up to 22 locks from `key` on. */
   recoverLocks(key: F.Key): Lock[];
   openInoMap(args: F.OpenInoMapArgs): F.OpenInoMap;
+  /** The current sizes. Required with `identity.growth`. */
+  deviceSizes?(): DeviceSizes;
 }
 
 export interface FoundServer extends Endpoint {
@@ -322,8 +327,20 @@ export class Client {
     await this.call(F.NET_CMD_CLEAR_VOLOPT, F.VolumeOptions, options, EMPTY);
   }
 
+  /** For the current server only. Rejects with ECONNRESET if it is replaced. */
   async resizeDevices(totals: F.NetResizeDevices): Promise<void> {
-    await this.call(F.NET_CMD_RESIZE_DEVICES, F.NetResizeDevices, totals, EMPTY);
+    await this.call(F.NET_CMD_RESIZE_DEVICES, F.NetResizeDevices, totals, EMPTY, true);
+  }
+
+  /** Whether the last server that accepted us reports which mounts have confirmed a growth. */
+  get serverHasGrowth(): boolean {
+    return this.conn.serverHasGrowth;
+  }
+
+  /** Like `resizeDevices`, with that report. */
+  growVolume(totals: F.NetResizeDevices): Promise<GrowthReport> {
+    assert(this.serverHasGrowth, 'the server knows GROW_VOLUME');
+    return this.call(NET_CMD_GROW_VOLUME, F.NetResizeDevices, totals, GrowthReportCodec, true);
   }
 
   statfs(): Promise<F.NetStatfs> {
@@ -457,6 +474,12 @@ export class Client {
         r.respond(null, encode(F.OpenInoMap,
           handlers.openInoMap(decode(F.OpenInoMapArgs, r.payload))));
         break;
+      case NET_CMD_GET_DEVICE_SIZES: {
+        const sizes = handlers.deviceSizes?.();
+        if (sizes === undefined) throw errnoError('EBADMSG', 'GET_DEVICE_SIZES was not negotiated');
+        r.respond(null, encode(DeviceSizesCodec, sizes));
+        break;
+      }
       default:
         throw errnoError('EBADMSG', `${commandName(r.cmd)} request from the server`);
     }

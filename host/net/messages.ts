@@ -38,6 +38,10 @@ export const GREETING_FLAG_HOLDS = 1n << 34n;
 /** Our command on volumes with the sync log, and how long its grant lasts: sync-log.md 8. */
 export const NET_CMD_SYNC_LOG_LEASE = 131;
 export const SYNC_LOG_LEASE_MS = 500;
+/** Our commands for growth that every mount confirms, and their greeting flag. */
+export const NET_CMD_GROW_VOLUME = 132;
+export const NET_CMD_GET_DEVICE_SIZES = 133;
+export const GREETING_FLAG_GROWTH = 1n << 35n;
 const LOCK_MODE_LAST = F.LOCK_WRITE_ONLY;
 
 /** A codec for a payload. `sizeOf` is the exact encoded length of a value. */
@@ -176,6 +180,8 @@ const OURS: ReadonlyMap<number, Command> = new Map([
   [NET_CMD_GET_MEMBERS, command('GET_MEMBERS', 'client', 0, -1)],
   [NET_CMD_HOLD, command('HOLD', 'client', 8, -1)],
   [NET_CMD_SYNC_LOG_LEASE, command('SYNC_LOG_LEASE', 'client', 0, 8)],
+  [NET_CMD_GROW_VOLUME, command('GROW_VOLUME', 'client', 16, -1)],
+  [NET_CMD_GET_DEVICE_SIZES, command('GET_DEVICE_SIZES', 'server', 0, 16, 'shutdown')],
 ]);
 
 /** One of upstream's commands or ours; undefined for an unknown number. */

@@ -17,8 +17,8 @@ import { ScoutfsError } from '../observe/errors.js';
 import { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
 import {
-  COMMANDS, GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_HOLDS, GREETING_FLAG_MEMBERS, commandName,
-  decode, encode, encodeMessage,
+  COMMANDS, GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_GROWTH, GREETING_FLAG_HOLDS,
+  GREETING_FLAG_MEMBERS, commandName, commandOf, decode, encode, encodeMessage,
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
@@ -34,6 +34,8 @@ export interface ClientIdentity {
   fileLocks?: boolean;
   /** wants GET_MEMBERS and HOLD */
   members?: boolean;
+  /** wants GROW_VOLUME, and answers GET_DEVICE_SIZES */
+  growth?: boolean;
 }
 
 export interface ClientHooks {
@@ -67,6 +69,8 @@ export class NetClient {
   serverHasMembers = false;
   /** That server accepts HOLD requests. */
   serverHasHolds = false;
+  /** That server accepts GROW_VOLUME requests. */
+  serverHasGrowth = false;
   /** Our farewell request is outstanding: greetings carry the farewell flag. */
   farewell = false;
   private framed: FramedSocket | null = null;
@@ -142,7 +146,8 @@ export class NetClient {
         | (this.me.quorum ? BigInt(F.NET_GREETING_FLAG_QUORUM) : 0n)
         | (this.me.fileLocks === true && !isForeign ? GREETING_FLAG_FILE_LOCKS : 0n)
         | (this.me.members === true && !isForeign ? GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS
-          : 0n),
+          : 0n)
+        | (this.me.growth === true && !isForeign ? GREETING_FLAG_GROWTH : 0n),
     });
     framed.write(encodeMessage({
       seq: this.peer.nextSeq++, recvSeq: this.peer.recvSeq, id, cmd: F.NET_CMD_GREETING,
@@ -164,12 +169,13 @@ export class NetClient {
     this.serverHasFileLocks = (g.flags & GREETING_FLAG_FILE_LOCKS) !== 0n;
     this.serverHasMembers = (g.flags & GREETING_FLAG_MEMBERS) !== 0n;
     this.serverHasHolds = (g.flags & GREETING_FLAG_HOLDS) !== 0n;
+    this.serverHasGrowth = (g.flags & GREETING_FLAG_GROWTH) !== 0n;
     this.hooks.greeted(g.serverTerm, newServer);
     this.peer.attach(framed);
   }
 
   private dispatch(request: NetRequest): void {
-    const command = COMMANDS[request.cmd];
+    const command = this.serverHasGrowth ? commandOf(request.cmd) : COMMANDS[request.cmd];
     if (command?.fromServer !== true) {
       this.counters.inc(C.net_unknown_request);
       throw protocolError(`${commandName(request.cmd)} request from a server`);

@@ -43,8 +43,9 @@ import { FramedSocket } from './frame.js';
 import { KEY_MISMATCH } from './key/cluster_key.js';
 import type { Header } from './messages.js';
 import {
-  GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_HOLDS, GREETING_FLAG_MEMBERS, commandName, commandOf,
-  decode, encode, encodeMessage,
+  GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_GROWTH, GREETING_FLAG_HOLDS, GREETING_FLAG_MEMBERS,
+  NET_CMD_GET_DEVICE_SIZES, NET_CMD_GROW_VOLUME, commandName, commandOf, decode, encode,
+  encodeMessage,
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
@@ -59,6 +60,9 @@ const UNGREETED_SOCKETS_MAX = 4096;
 const CLIENTS_MAX = 4096;
 /** Messages of one socket that are handled in one turn of the event loop. */
 const TURN_MESSAGES = 256;
+const EXTENSION_FLAGS =
+  GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS | GREETING_FLAG_GROWTH;
+const GROWTH_COMMANDS = [NET_CMD_GROW_VOLUME, NET_CMD_GET_DEVICE_SIZES];
 
 export interface ServerIdentity {
   fsid: bigint;
@@ -105,6 +109,8 @@ interface Client {
   greetingId: number;
   /** a greeting response has been sent to it */
   hasGreeted: boolean;
+  /** As of its latest greeting. */
+  knowsGrowth: boolean;
   timer: TimerHandle | null;
   /** `leaving`: it has sent its farewell, so any other request violates the protocol. */
   state: 'joined' | 'leaving' | 'reclaimed';
@@ -189,6 +195,13 @@ export class NetServer {
   /** Whether a client has a socket now. */
   isConnected(rid: bigint): boolean {
     return this.clients.get(rid)?.peer.hasSocket === true;
+  }
+
+  /** Whether a client answers GET_DEVICE_SIZES; null while it can get no request at all. */
+  knowsGrowth(rid: bigint): boolean | null {
+    const client = this.clients.get(rid);
+    return client?.peer.hasSocket === true && client.state !== 'reclaimed' ? client.knowsGrowth
+      : null;
   }
 
   /** Address and rid of a client, for messages. */
@@ -327,8 +340,10 @@ export class NetServer {
     incoming.client = client;
     incoming.timer.cancel();
     this.ungreeted.delete(incoming);
-    const flags = g.flags &
-      (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS);
+    const flags = g.flags & EXTENSION_FLAGS;
+    client.knowsGrowth = (flags & GREETING_FLAG_GROWTH) !== 0n;
+    // A mount can restart in place into an earlier release.
+    if (!client.knowsGrowth) for (const cmd of GROWTH_COMMANDS) client.peer.discard(cmd);
     framed.write(encodeMessage({
       seq: 1, recvSeq: client.peer.recvSeq, id: header.id, cmd: F.NET_CMD_GREETING,
       response: true, error: 0,
@@ -351,7 +366,8 @@ export class NetServer {
     // The greeting response uses seq 1.
     peer.nextSeq = 2;
     const client: Client = {
-      peer, rid, from, greetingId: 0, hasGreeted: false, timer: null, state: 'joined',
+      peer, rid, from, greetingId: 0, hasGreeted: false, knowsGrowth: false, timer: null,
+      state: 'joined',
     };
     this.clients.set(rid, client);
     return client;

@@ -39,6 +39,8 @@ export interface ServerContext {
   failedOnBlock?(error: unknown, isVital: boolean): void;
   /** Metadata blocks reserved for commits (server.md 6.1). */
   reservedBlocks(): number;
+  /** Whether a mount answers GET_DEVICE_SIZES; null while it is not connected. */
+  knowsGrowth(rid: bigint): boolean | null;
   /** @throws ENOTCONN */
   send(rid: bigint, cmd: number, payload: Uint8Array, done: ResponseFn): void;
 }

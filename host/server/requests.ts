@@ -7,12 +7,13 @@
  */
 import * as F from '../core/format.js';
 import { FileLockRequestCodec, FileLockResponseCodec } from '../net/file_lock_messages.js';
+import { GrowthReportCodec } from '../net/growth_messages.js';
 import { HoldRequestCodec, HoldResponseCodec } from '../net/hold_messages.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import {
-  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD, NET_CMD_SYNC_LOG_LEASE,
-  U64, commandName, decode, encode,
+  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD,
+  NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
 } from '../net/messages.js';
 import type { NetRequest } from '../net/peer.js';
 import { C } from '../observe/counters.js';
@@ -22,7 +23,7 @@ import type { ServerContext } from './context.js';
 import type { FarewellWorker } from './farewell_worker.js';
 import type { LogMerges } from './log_merge.js';
 import type { LogTreesService } from './log_trees.js';
-import { resizeDevices } from './resize.js';
+import { growVolume, resizeDevices } from './resize.js';
 import type { ClientServices } from './services.js';
 import type { SnapshotHolds } from './snapshot_holds.js';
 import type { SrchCompactions } from './srch.js';
@@ -78,7 +79,10 @@ export class Requests {
       [F.NET_CMD_GET_VOLOPT]: () => Promise.resolve(getVolopt(s)),
       [F.NET_CMD_SET_VOLOPT]: (_rid, p) => nothing(setVolopt(s, p)),
       [F.NET_CMD_CLEAR_VOLOPT]: (_rid, p) => nothing(clearVolopt(s, p)),
-      [F.NET_CMD_RESIZE_DEVICES]: (_rid, p) => nothing(resizeDevices(s, p)),
+      [F.NET_CMD_RESIZE_DEVICES]: (_rid, p) =>
+        nothing(resizeDevices(s, decode(F.NetResizeDevices, p))),
+      [NET_CMD_GROW_VOLUME]: async (_rid, p) =>
+        encode(GrowthReportCodec, await growVolume(s, decode(F.NetResizeDevices, p))),
       [F.NET_CMD_STATFS]: () => statfs(s),
       [NET_CMD_GET_MEMBERS]: () => Promise.resolve(encode(MemberConnections, hooks.members())),
       [NET_CMD_HOLD]: async (rid, p) =>

@@ -372,6 +372,7 @@ export class Server {
       core, metaDevice, dataDevice, commits, mounted, clock: env.clock, log, counters,
       options: this.deps.options ?? SERVER_OPTIONS, reservedBlocks,
       triggers, failedOnBlock: (e, isVital) => { this.failedOnBlock(e, isVital); },
+      knowsGrowth: (rid) => net.knowsGrowth(rid),
       send: (rid, cmd, payload, done) => { net.send(rid, cmd, payload, done); },
     };
     const rollbacks = new RollbackGuard(context, this.deps.openData);

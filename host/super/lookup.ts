@@ -1,14 +1,17 @@
 /**
  * What a client reads from the devices itself: where the server is, and whether a
  * mounted client item still exists.
+ *
+ * Both work on devices that are smaller than the volume. A mount that waits for a rescan must keep
+ * its lease and follow a new leader, or it would be fenced.
  */
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { Core } from '../core/core.js';
 import type { BlockRef, SuperBlock } from '../core/format.js';
 import { BLOCK_SM_SIZE, SUPER_BLKNO } from '../core/format.js';
-import { newBlock } from '../disk/block.js';
-import { decodeMetaSuper, readMetaSuper } from '../disk/super.js';
+import { newBlock, readBlock } from '../disk/block.js';
+import { decodeMetaSuper } from '../disk/super.js';
 import type { FoundServer } from '../mount/client.js';
 import { isMarkedRid } from '../net/rid_mark.js';
 import { errnoError } from '../observe/errors.js';
@@ -26,9 +29,8 @@ const FENCE_POLL_MS = 250;
  * The leader's address according to the quorum blocks, or null if there is none. It may be stale,
  * which a connection attempt reveals. @throws if the super block or all quorum blocks are bad
  */
-export async function findServer(meta: Device, data: Device, known: SuperBlock):
-Promise<FoundServer | null> {
-  const sb = await readMetaSuper(meta, data, known);
+export async function findServer(meta: Device, known: SuperBlock): Promise<FoundServer | null> {
+  const sb = decodeMetaSuper(meta, known, await readBlock(meta, 'small', SUPER_BLKNO));
   const leader = await findLeader(meta, presentSlots(sb.qconf), sb.hdr.fsid);
   if (leader === null) return null;
   return { ...leader.at, term: leader.term, isForeign: !isMarkedRid(leader.rid) };
@@ -83,7 +85,7 @@ export class MountedLookup {
   }
 
   private async readSuper(): Promise<SuperBlock> {
-    const { metaDevice, dataDevice, metaSuper } = this.vol;
+    const { metaDevice, metaSuper } = this.vol;
     const buffer = this.buffer ?? newBlock('small');
     this.buffer = null;
     await metaDevice.read(SUPER_BLKNO * BLOCK_SM_SIZE, buffer);
@@ -91,7 +93,7 @@ export class MountedLookup {
 
     if (this.lastSuper === null || Buffer.compare(buffer, this.lastSuper.bytes) !== 0) {
       const bytes = buffer.slice();
-      this.lastSuper = { bytes, sb: decodeMetaSuper(metaDevice, dataDevice, metaSuper, buffer) };
+      this.lastSuper = { bytes, sb: decodeMetaSuper(metaDevice, metaSuper, buffer) };
     }
     return this.lastSuper.sb;
   }

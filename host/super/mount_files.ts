@@ -21,6 +21,7 @@
  *   debug/file_locks debug/server_file_locks         ours: server/file_lock_lines.ts
  *   debug/volume                                     ours: for `scoutfs doctor`
  *   debug/corruption                                 ours: observe/corruption_log.ts
+ *   debug/growth                                     ours: observe/growth_lines.ts
  *   debug/unwritten                                  ours: for `scoutfs umount`
  *   debug/metrics debug/summary                      ours: for `scoutfs dashboard`, super/metrics/
  *   quorum/ fence/                                   of members: server/member_files.ts

@@ -46,7 +46,7 @@ async function refused(tt: Test, n: ClusterNode, bytes: [number, number]): Promi
     ['smaller metadata', ['-m', String(meta - META_BLOCK_BYTES)], 1, /cannot shrink.* metadata/],
     ['smaller data', ['-d', String(data - DATA_BLOCK_BYTES)], 1, /cannot shrink.* the data/],
     ['more than the device', ['-m', String(meta), '-d', String(data + DATA_BLOCK_BYTES)], 1,
-      /host, the data device is smaller than [^,]*; enlarge/],
+      /: the data device is smaller than [^;]* on 127\.0\.0\.\d[^;]*; enlarge/],
     ['no size', ['-m', '12Q'], 64],
     ['less than a block', ['-m', '4K'], 64],
   ];

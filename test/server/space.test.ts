@@ -2,7 +2,7 @@
  * Space: volume options, zones, growth, counting, and replies to resent requests.
  */
 import t from 'tap';
-import { ALLOC_FLAG_LOW, NetInodeAlloc, NetResizeDevices, NetStatfs, VolumeOptions } from
+import { ALLOC_FLAG_LOW, NetInodeAlloc, NetStatfs, VolumeOptions } from
   '../../host/core/format.js';
 import { decode, encode } from '../../host/net/messages.js';
 import { resizeDevices } from '../../host/server/resize.js';
@@ -99,8 +99,7 @@ t.test('devices only grow', async (t) => {
   const ts = await startServer(v);
   const s = partsOf(ts).context;
   const resize = (meta: number, data: number): Promise<string | null> =>
-    errnoOf(resizeDevices(s, encode(NetResizeDevices,
-      { newTotalMetaBlocks: meta, newTotalDataBlocks: data })));
+    errnoOf(resizeDevices(s, { newTotalMetaBlocks: meta, newTotalDataBlocks: data }));
   const meta = 2 ** 33 / 65536;
   const data = 2 ** 33 / 4096;
   t.equal(await resize(meta, data), null);

@@ -6,6 +6,7 @@
  */
 import { basename } from 'node:path';
 import { UNITS } from '../../disk/block.js';
+import { RESCAN_COMMANDS, shortDeviceAdvice } from '../../disk/short_device.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
@@ -67,6 +68,38 @@ function brokenDisks(system: SystemFiles, path: string, majMin: string): Finding
   ];
 }
 
+/** The commands that make the kernel read the size of a block device again. */
+function rescanCommands(system: SystemFiles, { path, majMin }: DeviceProbe): string {
+  const own = `/sys/dev/block/${majMin}`;
+  const rescan = (disk: string): string | null =>
+    system.exists(`${disk}/device/rescan`) ? `echo 1 > ${disk}/device/rescan` : null;
+  if (system.exists(`${own}/loop`)) return `losetup -c ${shellWord(path)}`;
+
+  const paths = system.names(`${own}/slaves`).map((name) => rescan(`/sys/block/${name}`));
+  if (system.read(`${own}/dm/uuid`).startsWith('mpath-') && !paths.includes(null)) {
+    const map = shellWord(system.read(`${own}/dm/name`).trim());
+    return [...paths, `multipathd resize map ${map}`].join('; ');
+  }
+  return rescan(own) ?? RESCAN_COMMANDS;
+}
+
+function badSuper(system: SystemFiles, { meta, data, fault, shortDevice }: VolumeFacts): Finding[] {
+  if (fault === null) return [];
+
+  const repair = 'unmount everywhere and run scoutfs repair META-DEVICE DATA-DEVICE';
+  const short = [meta, data].find((probe) => probe?.path === shortDevice) ?? null;
+  if (short === null) {
+    return [problem(`bad_super:${meta.path}`, '', fault,
+      `specify the metadata device first; if these are the right devices, ${repair}`)];
+  }
+
+  const isBlockDevice = short.kind === 'block';
+  const advice = shortDeviceAdvice({ isBlockDevice });
+  return [problem(`short:${short.path}`, '', fault.replace(`; ${advice}`, ''), isBlockDevice
+    ? `if the volume has grown, rescan the device on this host: ${rescanCommands(system, short)}`
+    : `${advice}; if its end is lost, ${repair}`)];
+}
+
 const whole = (f: Facts): boolean => f.volumes.some((v) => v.sb !== null);
 
 const devices: Check = {
@@ -74,10 +107,7 @@ const devices: Check = {
   okText: (f) => whole(f) ? 'the devices respond and belong to the same volume' : '',
   find: (f) => [
     ...everyDevice(f, responds),
-    ...f.volumes.flatMap(({ meta, fault }) => fault === null ? []
-      : [problem(`bad_super:${meta.path}`, '', fault,
-        'specify the metadata device first; if these are the right devices, unmount everywhere ' +
-        'and run scoutfs repair META-DEVICE DATA-DEVICE')]),
+    ...f.volumes.flatMap((v) => badSuper(f.system, v)),
     ...everyDevice(f, ({ path, majMin }) => brokenDisks(f.system, path, majMin)),
   ],
 };

@@ -26,6 +26,7 @@ import { controlDirOf, listMounts } from '../../env/os/rundir.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { realSystem } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
+import { isShortDeviceError } from '../../disk/short_device.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
@@ -176,6 +177,7 @@ async function probeVolume(system: SystemFiles, pair: readonly string[],
     }
   } catch (e) {
     probe.fault = asScoutfsError(e).message;
+    if (isShortDeviceError(e)) probe.shortDevice = String(e.data['shortDevice']);
   }
   return probe;
 }

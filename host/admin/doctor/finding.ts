@@ -107,6 +107,8 @@ export interface VolumeFacts {
   /** Null if the super block is unreadable or invalid; `fault` has the reason if it is invalid. */
   sb: SuperBlock | null;
   fault: string | null;
+  /** The path of a device that is smaller than the volume, if that is the fault. */
+  shortDevice?: string;
   /** Mounts of this host that use it. */
   mounts: readonly MountFacts[];
   /** Other processes that have a device open for writing, e.g. `bash (process 12)`. */

@@ -15,6 +15,7 @@ import { AF_IPV4, AF_NONE, BLOCK_MAGIC_QUORUM, BLOCK_MAGIC_SUPER, BLOCK_SM_SIZE,
   from '../../core/format.js';
 import type { QuorumBlockEvent } from '../../core/format.js';
 import { alignedMemory } from '../../env/device.js';
+import { shortDeviceAdvice } from '../../disk/short_device.js';
 import type { Device } from '../../env/device.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { LOCKED_TEXT, removeLock } from '../../disk/lock_mark.js';
@@ -112,8 +113,9 @@ function checkSizes(sb: SuperBlock, meta: Device, data: Device, what: string,
   const one = (dev: Device, total: number, unitBytes: number, least: number): void => {
     if (total * unitBytes <= dev.sizeBytes && total > least) return;
     ok = false;
+    const advice = total > least ? `; ${shortDeviceAdvice(dev)}` : '';
     report.finding('CHK_SUPER_SIZE', `${what} records ${total} blocks of ${unitBytes} bytes, `
-      + `but ${dev.path} has ${dev.sizeBytes} bytes`);
+      + `but ${dev.path} has ${dev.sizeBytes} bytes${advice}`);
   };
   one(meta, sb.totalMetaBlocks, BLOCK_LG_SIZE, META_DEV_START_BLKNO);
   one(data, sb.totalDataBlocks, BLOCK_SM_SIZE, DATA_DEV_START_BLKNO);

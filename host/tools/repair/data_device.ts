@@ -15,6 +15,7 @@
  */
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, DATA_EXTENT_TYPE, FS_ZONE, SEF_UNWRITTEN,
   SUPER_BLKNO } from '../../core/format.js';
+import { shortDeviceAdvice } from '../../disk/short_device.js';
 import type { Device } from '../../env/device.js';
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { deviceBlocks, newBlock } from '../../disk/block.js';
@@ -106,8 +107,8 @@ export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
     const doubtful = runsOf(written, [has, total]);
     const wayOut = doubtful.length > 0 ? 'copy it again; to give up the files past its end, use'
       : 'enlarge the device; no file has data past its end, so the volume can also shrink, with';
-    const text = `has ${has} blocks, but the volume has ${total}; check the device name, or `
-      + `${wayOut} --data-truncated ${has * BLOCK_SM_SIZE}`;
+    const text = `has ${has} blocks, but the volume has ${total}; ${shortDeviceAdvice(dev)}; `
+      + `otherwise check the device name, or ${wayOut} --data-truncated ${has * BLOCK_SM_SIZE}`;
     return {
       ...NO_DOUBT, doubtful, doubt: 'has data past the end of the data device',
       refusal: { id: 'too_small', text },

@@ -18,6 +18,7 @@ import { probeDevice } from '../probe.js';
 import { checkSlots, configuredSlots, slotArray } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOnlyDevice } from '../../disk/read_only.js';
+import { shortDeviceAdvice } from '../../disk/short_device.js';
 import { SYNC_LOG_MISMATCH, checkRoles, readOfflineSuper, uuidText } from '../../disk/super.js';
 import type { RawSuper } from '../../disk/super.js';
 import type { Roots } from './roots.js';
@@ -106,7 +107,8 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
     [data, 'small', sb.totalDataBlocks, DATA_DEV_START_BLKNO + 1]] as const) {
     if (deviceBlocks(dev, unit) >= least) continue;
     throw new WrongDeviceError(dev, 'too_small', `has ${deviceBlocks(dev, unit)} blocks, but the `
-      + `volume has ${total}; check the device name, or enlarge the device`);
+      + `volume has ${total}; ${shortDeviceAdvice(dev)}; otherwise check the device name, or `
+      + 'enlarge the device');
   }
   return sb;
 }
