@@ -11,9 +11,12 @@ export const RESCAN_COMMANDS = 'SCSI: echo 1 > /sys/block/DISK/device/rescan; ' 
   'multipath: that for every path, then multipathd resize map NAME; ' +
   'NVMe: nvme ns-rescan /dev/nvmeN; loop: losetup -c DEVICE';
 
-/** The first remedy. An image file has no size to rescan. */
-export function shortDeviceAdvice({ isBlockDevice }: Pick<Device, 'isBlockDevice'>): string {
-  return isBlockDevice
+/**
+ * The first remedy. An image file has no size to rescan. The path counts too, because a read-only
+ * view of a block device keeps only that.
+ */
+export function shortDeviceAdvice(dev: Pick<Device, 'isBlockDevice' | 'path'>): string {
+  return dev.isBlockDevice || /^\/dev\/(?!shm\/)/.test(dev.path)
     ? `if the volume has grown, rescan the device on this host (${RESCAN_COMMANDS})`
     : 'check that the image file is complete';
 }

@@ -142,6 +142,11 @@ export class DataExtents {
     await (this.refilling[which] ?? this.fetch(which, count));
   }
 
+  /** The device has grown during the transaction, so other mounts' files may lie further out. */
+  extendTo(endBlkno: number): void {
+    this.endBlkno = Math.max(this.endBlkno, endBlkno);
+  }
+
   /**
    * Frees blocks; they can be allocated again after a later commit.
    * @throws EINVAL outside of the device or on a double free

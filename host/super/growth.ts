@@ -33,7 +33,7 @@ export interface GrowthDeps {
   log: Log;
   rid: bigint;
   client: Client;
-  /** The current sizes of this mount's devices. */
+  /** Reads the sizes of this mount's devices, and lets the mount use them. */
   sizes(): DeviceSizes;
   /** The mounts in the last commit. */
   mounts(): Promise<MountedClient[]>;
@@ -71,7 +71,10 @@ export class MountGrowth {
     const { clock, log } = this.d;
     try {
       const sb = await reading;
-      if (this.shortDevice !== null) log.info('the devices have the size of the volume again');
+      if (this.shortDevice === null) return sb;
+
+      log.info('the devices have the size of the volume again');
+      this.d.sizes();
       this.shortDevice = null;
       return sb;
     } catch (e) {

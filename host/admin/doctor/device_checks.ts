@@ -94,7 +94,7 @@ function badSuper(system: SystemFiles, { meta, data, fault, shortDevice }: Volum
   }
 
   const isBlockDevice = short.kind === 'block';
-  const advice = shortDeviceAdvice({ isBlockDevice });
+  const advice = shortDeviceAdvice({ isBlockDevice, path: short.path });
   return [problem(`short:${short.path}`, '', fault.replace(`; ${advice}`, ''), isBlockDevice
     ? `if the volume has grown, rescan the device on this host: ${rescanCommands(system, short)}`
     : `${advice}; if its end is lost, ${repair}`)];

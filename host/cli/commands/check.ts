@@ -55,6 +55,12 @@ function summaryLines({ summary: s }: CheckReport): string[] {
   ];
 }
 
+function verdict({ findings }: CheckReport): string {
+  if (findings.length === 0) return 'The volume is consistent.';
+  return findings.every((f) => f.id === 'CHK_SUPER_SIZE')
+    ? 'The size of the volume does not match a device.' : 'The volume is corrupt.';
+}
+
 function show(report: CheckReport, args: Args, io: CommandIo): void {
   for (const f of report.findings) {
     io.out(findingLine(f));
@@ -65,7 +71,7 @@ function show(report: CheckReport, args: Args, io: CommandIo): void {
   const kinds = countLines(report);
   if (kinds.length > 0) io.out(['Found:', ...kinds].join('\n'));
   io.out(['Volume:', ...summaryLines(report)].join('\n'));
-  io.out(report.findings.length === 0 ? 'The volume is consistent.' : 'The volume is corrupt.');
+  io.out(verdict(report));
 }
 
 function checkOnline(io: CommandIo, shared: Device, data: Device, bytesPerSec: number,
