@@ -66,6 +66,16 @@ t.test('the checks after setup', async (t) => {
   }
 });
 
+t.test('a host without a notification program', async (t) => {
+  const adviceOf = async (host: Host): Promise<unknown[]> => (await check(host)).findings
+    .filter(({ text }) => text.includes('notifications')).map((f) => [f.level, f.advice]);
+  const setup = { lacksNotify: true };
+
+  t.strictSame(await adviceOf({ setup }), [['note', 'scoutfs setup --notify PROGRAM /mnt/a']]);
+  t.strictSame(await adviceOf({}), []);
+  t.strictSame(await adviceOf({ setup, units: { 'scoutfs-doctor.timer': { isMasked: true } } }), []);
+});
+
 t.test("a kit that was written after the agent's report", async (t) => {
   const outdated = { kitSec: 5, kitOutdated: true as const };
   for (const report of [{ kitSec: null }, outdated]) {

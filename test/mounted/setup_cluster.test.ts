@@ -123,6 +123,10 @@ t.test('--join', { skip }, async (t) => {
     payload=$(grep -v ' ' join | base64 -d | sed "1s/abc/$fsid/" | base64 -w 0)
     echo "scoutfs join file 1 $payload sha256: $(printf %s $payload | sha256sum)" >join
 
+    ip address del 10.0.0.2/32 dev lo
+    refuses 'members .10.0.0.2, 10.0.0.3, 10.0.0.4.*mistyped.* --members A,B,C' --join join
+    ip address add 10.0.0.2/32 dev lo
+
     refuses 'elsewhere does not exist.* --data' --join join
     refuses 'mount the same storage at /backup/near' --join join --data /dev/data
     refuses 'volume of a cluster.* --join FILE' $DEVICES /mnt/archive

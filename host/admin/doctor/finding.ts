@@ -151,6 +151,8 @@ export interface SetupFacts {
   hasFailedSetup?: boolean;
   /** Why the stored notification program cannot be run. Only root can tell. */
   notifyFault?: string | null;
+  /** No notification program is configured. */
+  lacksNotify?: boolean;
 }
 
 export interface Facts {

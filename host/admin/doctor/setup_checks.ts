@@ -120,9 +120,15 @@ function notifyFindings({ setups = [] }: Facts): Finding[] {
       `scoutfs setup --notify PROGRAM ${shellWord(monitored.dir)}`)];
   }
 
-  return !setups.some((s) => unitsOf(s)?.doctorService.exitStatus === CANNOT_RUN_STATUS) ? []
-    : [warning('undelivered', '', 'notifications are not being delivered',
+  if (setups.some((s) => unitsOf(s)?.doctorService.exitStatus === CANNOT_RUN_STATUS)) {
+    return [warning('undelivered', '', 'notifications are not being delivered',
       "see 'journalctl -t scoutfs-doctor'; the next regular check tries again")];
+  }
+
+  // Only a note, because a site can watch its hosts through the metrics instead.
+  return monitored?.lacksNotify !== true ? [] : [note('no_notify', '',
+    'this host sends no notifications of problems',
+    `scoutfs setup --notify PROGRAM ${shellWord(monitored.dir)}`)];
 }
 
 /** The check `fence agent` reports a daemon that is needed and not running. */

@@ -14,7 +14,7 @@ import { loadSetup } from '../fencing/daemon.js';
 import { lastRun, readSetupRecord } from '../health_records.js';
 import { joinPathOf } from '../setup/members.js';
 import { planMountPoint } from '../setup/mount_point.js';
-import { storedProgramFault } from '../setup/notify.js';
+import { hasNotifyDropIn, storedProgramFault } from '../setup/notify.js';
 import { configDirOf, policyPathOf } from '../setup/plan.js';
 import { dropInOf, dumpStemOf, readUnits } from '../setup/wanted_units.js';
 import { mountUnitOf, setupUnitOf } from '../units.js';
@@ -96,6 +96,7 @@ export async function probeSetup(system: SystemFiles, entry: FstabEntry,
     dir, options, mount, record, mountPoint: await probeMountPoint(dir),
     ...await probeFencing(system, dir), ...await probeUnits(system, entry),
     notifyFault: process.getuid?.() === 0 ? storedProgramFault() : null,
+    lacksNotify: !hasNotifyDropIn(),
     runs: {
       dump: record && lastRun(system, 'dump', record.fsid),
       scrub: record && lastRun(system, 'scrub', record.fsid),

@@ -7,13 +7,14 @@
  *   - the kit has the recovery identity before a policy file names its recipient
  *   - no key, policy or kit is written for an existing volume before its stored policy is known
  *   - a kit is recommended to the administrator only if it has the id of the volume's archive
- *   - a stored policy is never changed, and an archive is never taken over
+ *   - a stored policy is not changed here (see site_change.ts), and an archive is never taken over
  */
 import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
 import type { Policy, PolicyFile, TargetEffects } from '../../archiver.js';
 import {
-  Context, archiveOn, editableCopy, openMountedVolume, openTarget, testNewTargets,
+  Context, archiveOn, editableCopy, hasArchivedObjects, openMountedVolume, openTarget,
+  testNewTargets,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
@@ -48,9 +49,9 @@ TargetEffects {
       openTarget(spec, { clock, random, io: { ...realTargetIo, givenFiles } }) };
 }
 
-/** @param isNew the targets are not in use yet */
-async function checkLocations(s: Setup, v: VolumePlan, policy: Policy, isNew: boolean):
-Promise<void> {
+/** @param present the targets that are in use already */
+export async function checkLocations(s: Setup, v: VolumePlan, policy: Policy,
+  present: Policy['targets']): Promise<void> {
   await checkFoldersRespond(policy);
 
   for (const { path } of await targetPaths(policy)) checkOutside(s, 'the file', path);
@@ -63,20 +64,20 @@ Promise<void> {
     }
   }
 
-  const findings = targetFindings(policy.targets, isNew ? [] : policy.targets,
-    { devices: v, isCluster: s.args.flag('members') });
+  const findings = targetFindings(policy.targets, present,
+    { devices: v, isCluster: s.args.flag('members') || v.cluster !== undefined });
   for (const { text, stopsSetup } of findings) {
     if (stopsSetup) refuse(text);
     s.warn(text);
   }
 }
 
-function kitPathOf(s: Setup): string {
+export function kitPathOf(s: Setup): string {
   return resolve(s.args.value('kit') ?? `/root/scoutfs-${basename(s.configDir)}.kit`);
 }
 
 /** The file at the kit's path. @throws unless it is a kit that this archive may use */
-function presentKit(s: Setup, stored: Stored | null): Kit | null {
+export function presentKit(s: Setup, stored: Stored | null): Kit | null {
   const path = kitPathOf(s);
   const stats = fs.statSync(path, { throwIfNoEntry: false });
   if (stats === undefined || (stats.isFile() && stats.size === 0)) return null;
@@ -104,14 +105,14 @@ function checkOfflineIdentity(s: Setup, stored: Stored | null, kit: Kit | null):
       : `do without it and run "scoutfs archive kit -p ${shellWord(s.dir)} FILE"`}`);
 }
 
-async function recordArchiveInKit({ dir, io }: Setup, path: string): Promise<void> {
+export async function recordArchiveInKit({ dir, io }: Setup, path: string): Promise<void> {
   await using volume = await openMountedVolume(dir);
   await using ctx = await Context.open(effectsOf(volume, io), { mode: 'command' });
   await saveKit(ctx, path, io);
 }
 
 /** A kit that the administrator has moved away is written again only on request. */
-function kitStep(s: Setup, stored: Stored | null): Step {
+export function kitStep(s: Setup, stored: Stored | null): Step {
   const path = kitPathOf(s);
   checkOutside(s, 'the recovery kit', path);
   if (!fs.existsSync(dirname(path))) refuse(`${dirname(path)} does not exist: change --kit`);
@@ -146,7 +147,7 @@ function checkStoredPolicy(s: Setup, stored: Stored, wanted: WantedPolicy): void
     + `or change it with "scoutfs archive policy -p ${dir} FILE"`);
 }
 
-function checkDistinct(specs: WantedPolicy['testable']): void {
+export function checkDistinct(specs: WantedPolicy['testable']): void {
   const directories = specs.filter((spec) => spec.kind === 'folder');
   for (const { name, folder } of directories) {
     const first = directories.find((each) => futurePath(each.folder) === futurePath(folder));
@@ -156,12 +157,13 @@ function checkDistinct(specs: WantedPolicy['testable']): void {
   }
 }
 
-/** Reads only. */
-async function checkUnclaimed(s: Setup, v: VolumePlan, { testable, givenFiles }: WantedPolicy):
-Promise<void> {
+/** Reads only. @param own the volume's archive, whose marker an interrupted run may have left */
+export async function checkUnclaimed(s: Setup, v: VolumePlan,
+  { testable, givenFiles }: Pick<WantedPolicy, 'testable' | 'givenFiles'>,
+  own?: Pick<Stored, 'id'> & Pick<Policy, 'targets'>): Promise<void> {
   const effects = targetEffects(s, givenFiles);
   for (const spec of testable) {
-    checkNewFolder(spec, testable);
+    checkNewFolder(spec, [...testable, ...own?.targets ?? []]);
     if (spec.kind === 'folder' && !fs.existsSync(spec.folder)) {
       if (fs.existsSync(dirname(spec.folder))) continue;
       refuse(`target ${spec.name}: ${dirname(spec.folder)} does not exist: mount its storage`);
@@ -172,6 +174,11 @@ Promise<void> {
       throw errnoError(errno, withOptionAdvice(message));
     });
     if (archive === null) continue;
+    if (own !== undefined) {
+      if (archive === own.id && !await hasArchivedObjects(effects, spec)) continue;
+      refuse(`target ${spec.name} holds ${archive === own.id ? 'a present or retired target of this'
+        : 'another'} archive: give it its own directory or prefix`);
+    }
     refuse(`target ${spec.name} already holds an archive: give this one its own directory or `
       + `prefix, or ${v.isNew ? 'recover that one with --from-kit'
         : "omit --target and --policy if it is this volume's"}`);
@@ -205,7 +212,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   if (difference !== null) {
     refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
   }
-  await checkLocations(s, v, file.policy, v.isNew || !isWritten);
+  await checkLocations(s, v, file.policy, v.isNew || !isWritten ? [] : file.policy.targets);
   if (v.isNew || !isWritten) {
     await checkUnclaimed(s, v, wanted);
     checkDistinct(testable);
@@ -250,13 +257,13 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   return { beforeVolume: [], afterMount: [compare, ...prepare, ...create] };
 }
 
-export async function planArchive(s: Setup, v: VolumePlan, isMounted: boolean):
-Promise<ArchivePlan> {
+/** @param stored null unless the volume is mounted */
+export async function planArchive(s: Setup, v: VolumePlan, isMounted: boolean,
+  stored: Stored | null): Promise<ArchivePlan> {
   const [kitPath, policyPath] = [s.args.value('from-kit'), s.args.value('policy')];
-  const stored = isMounted ? await storedArchive(s) : null;
   if (kitPath !== undefined) {
     const kit = readGivenKit(s, resolve(kitPath));
-    await checkLocations(s, v, kit.policy, false);
+    await checkLocations(s, v, kit.policy, kit.policy.targets);
     return planRebuild(s, v, stored, kit, resolve(kitPath));
   }
 

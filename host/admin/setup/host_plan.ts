@@ -25,7 +25,6 @@ import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { admissionSteps } from './admission.js';
-import { planArchive } from './archive.js';
 import { whyBlocked } from './cluster_blocked.js';
 import { checkNotBusy, membersStep, startMount } from './cluster_mount.js';
 import { checkRoomForMounts, checkShareable } from './cluster_storage.js';
@@ -43,6 +42,7 @@ import { planOtherHostCheck } from './other_host.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, policyPathOf, refuse } from './plan.js';
 import { DUMP_DIR, planServices } from './services.js';
+import { planArchiveOrChange } from './site_change.js';
 import { storedArchive } from './stored_archive.js';
 import { planUpdatedb } from './updatedb.js';
 import { targetFindings } from './target_checks.js';
@@ -99,7 +99,7 @@ Pick<HostPlan, 'steps' | 'mount'> {
 async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]> {
   const checks = isMounted ? [] : planOtherHostCheck(s, v, entry);
   const mount = await planMount(s, v, entry, isMounted);
-  const { beforeVolume, afterMount } = await planArchive(s, v, isMounted);
+  const { beforeVolume, afterMount } = await planArchiveOrChange(s, v, isMounted);
   // In these two cases, earlier steps create or install the keys.
   const keys = v.isNew || s.args.flag('from-kit') ? [] : [await targetKeysStep(s)];
 
@@ -158,7 +158,7 @@ async function checkMembersChange({ s, v, isMounted }: Host, slots: readonly Slo
 }
 
 async function archiveSteps({ s, v, isMounted }: Host): Promise<Step[]> {
-  const { beforeVolume, afterMount } = await planArchive(s, v, isMounted);
+  const { beforeVolume, afterMount } = await planArchiveOrChange(s, v, isMounted);
   if (!isMounted && afterMount.some(({ name, isDone }) => name === 'policy' && !isDone)) {
     refuse(`the cluster must be running to get an archive: run "mount ${shellWord(s.dir)}" first`);
   }
@@ -221,7 +221,8 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
       };
       before.push({ ...joinFile, run: () => Promise.resolve(joinFile.run()).catch(warn) });
     }
-    after.push({ ...joinFile, text: `${joinFile.text} from the stored policy` });
+    after.push({ ...joinFile, text: `${joinFile.text} from the stored policy`,
+      isDone: joinFile.isDone && archive.every(({ isDone }) => isDone) });
   }
 
   const { steps, mount } = mountSteps(host, isMounted, after);

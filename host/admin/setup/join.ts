@@ -66,13 +66,24 @@ async function checkSourceAddrs(file: JoinFile, members: readonly number[]): Pro
     + 'on every member, and copy the join file again');
 }
 
+/** A mistyped member has no host, and only `--members` can correct its quorum slot. */
+async function refuseUnlisted(s: Setup, d: Devices, file: JoinFile): Promise<never> {
+  const sb = await withDevice(s.io.env, forReading(d.meta), superOf).catch(() => null);
+  const members = sb?.hdr.fsid.toString(16) === file.fsid && isMetaSuper(sb)
+    ? ` (${addrsText(addrsOf(configuredSlots(sb.qconf.slots)))})` : '';
+  const dir = shellWord(file.dir);
+
+  return refuse(`this host has none of the addresses that the cluster can fence (${
+    addrsText(file.hosts)}): if it should be one of the members${members}, its address is `
+    + 'mistyped, so correct the table, stop the mount on all hosts, and run "scoutfs setup '
+    + `--members A,B,C --fence FILE ${dir}" on one member; otherwise add its line to the table. `
+    + `Then run "scoutfs setup --fence FILE ${dir}" on the members that have joined, and copy `
+    + 'the join file again');
+}
+
 /** @throws unless this is a host of the file's cluster, and these are its devices */
 export async function checkJoinable(s: Setup, d: Devices, file: JoinFile): Promise<void> {
-  if (!file.hosts.some(isLocalAddr)) {
-    refuse(`this host has none of the addresses that the cluster can fence (${
-      addrsText(file.hosts)}): add its line to the table, run "scoutfs setup --fence FILE ${
-      shellWord(file.dir)}" on every member, and copy the join file again`);
-  }
+  if (!file.hosts.some(isLocalAddr)) await refuseUnlisted(s, d, file);
 
   const remedy = "give this host's names of the shared devices with --meta and --data";
   for (const [kind, path] of [['metadata', d.meta], ['data', d.data]] as const) {

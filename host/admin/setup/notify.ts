@@ -3,10 +3,10 @@
  *
  * Invariant: a program replaces the previous one only after it has accepted a test message.
  */
-import * as fs from 'node:fs';
 import { hostname, userInfo } from 'node:os';
 import { dirname, resolve } from 'node:path';
 import { readSafe } from '../../env/os/proc.js';
+import { realSystem } from '../../env/os/system_files.js';
 import { SERVICE_PATH, systemctl } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -23,6 +23,10 @@ function dropInText(program: string): string {
   const quoted = program.replace(/["\\]/g, '\\$&').replaceAll('%', '%%');
   return `[Service]\nEnvironment="SCOUTFS_NOTIFY=${quoted}"\n`;
 }
+
+/** Any drop-in counts, because an administrator can name the program in their own. */
+export const hasNotifyDropIn = (): boolean =>
+  realSystem.names(dirname(DROP_IN)).some((name) => name.endsWith('.conf'));
 
 /** Does not run the stored program. @returns null if it can be run, or there is none */
 export function storedProgramFault(): string | null {
@@ -54,7 +58,7 @@ async function configure(program: string): Promise<void> {
 
 function reportStoredProgram(s: Setup): void {
   const command = `scoutfs setup --notify PROGRAM ${shellWord(s.dir)}`;
-  if (!fs.existsSync(dirname(DROP_IN))) s.notes.push(`To be notified of problems, run: ${command}`);
+  if (!hasNotifyDropIn()) s.notes.push(`To be notified of problems, run: ${command}`);
 
   const fault = storedProgramFault();
   if (fault !== null) s.warn(`${fault}; to set and test a program, run "${command}"`);

@@ -29,5 +29,5 @@ export async function storedArchive({ dir }: Setup): Promise<Stored | null> {
     policyText: await state.policyText(), hasKit: await state.has(STATE.kit) };
 }
 
-export const namesOf = ({ targets }: Policy): string =>
+export const namesOf = ({ targets }: Pick<Policy, 'targets'>): string =>
   targets.map(({ name }) => name).join(', ');

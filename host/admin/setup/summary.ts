@@ -13,7 +13,7 @@ import { effectsOf } from '../archive/effects.js';
 import { outdatedKitText } from '../archive/kit_file.js';
 import type { Setup } from './plan.js';
 
-function withContext<T>(s: Setup, use: (ctx: Context) => Promise<T>): Promise<T> {
+export function withContext<T>(s: Setup, use: (ctx: Context) => Promise<T>): Promise<T> {
   return keepingAlive(async () => {
     await using volume = await openMountedVolume(s.dir);
     await using ctx = await Context.open(effectsOf(volume, s.io, silentLog), { mode: 'probe' });

@@ -56,6 +56,9 @@ const STORED_TEXT_BYTES_MAX = 65_000;
 /** Catalogue parts and owner records, in all forms. */
 const CATALOGUE_KEY = /^n\/(\d{12}\.\d+-[0-9a-f]{16}|owner\.\d+)\./;
 
+/** Of catalogue parts, containers and dumps. */
+export const OBJECT_PREFIXES = [PART_PREFIX, 'c/', 'd/'];
+
 export interface PolicyFile {
   policy: Policy;
   text: string;
@@ -88,7 +91,7 @@ export function readPolicy(bytes: Buffer, fileName: string): PolicyFile {
   return { policy, text };
 }
 
-async function withTarget<T>(effects: TargetEffects, spec: TargetSpec,
+export async function withTarget<T>(effects: TargetEffects, spec: TargetSpec,
   fn: (target: Target) => Promise<T>): Promise<T> {
   const target = effects.openTarget(spec);
   try {
@@ -98,7 +101,8 @@ async function withTarget<T>(effects: TargetEffects, spec: TargetSpec,
   }
 }
 
-async function checkLockable(effects: TargetEffects, specs: readonly TargetSpec[]): Promise<void> {
+export async function checkLockable(effects: TargetEffects, specs: readonly TargetSpec[]):
+Promise<void> {
   for (const spec of specs.filter((each) => 'lock' in each)) {
     const warning = await withTarget(effects, spec, async (t) => locksOf(t)?.checkBucket());
     if (warning != null) effects.log.warn(warning);
@@ -106,7 +110,8 @@ async function checkLockable(effects: TargetEffects, specs: readonly TargetSpec[
 }
 
 /** Locks the marker, and reads the lock back. */
-async function proveLocks(effects: Effects, specs: readonly TargetSpec[]): Promise<void> {
+export async function proveLocks(effects: TargetEffects, specs: readonly TargetSpec[]):
+Promise<void> {
   for (const spec of specs.filter((each) => 'lock' in each)) {
     await withTarget(effects, spec, async (target) => {
       const [locks, startMs] = [locksOf(target), nowMs(effects.clock)];
@@ -163,6 +168,16 @@ export function archiveOn(effects: TargetEffects, spec: TargetSpec): Promise<str
     await checkReadme(target);
     await checkNoRemains(target);
     return null;
+  });
+}
+
+/** Whether a target has more than the files that a claim writes. */
+export function hasArchivedObjects(effects: TargetEffects, spec: TargetSpec): Promise<boolean> {
+  return withTarget(effects, spec, async (target) => {
+    for (const prefix of OBJECT_PREFIXES) {
+      for await (const { key } of target.list(prefix)) if (key.startsWith(prefix)) return true;
+    }
+    return false;
   });
 }
 

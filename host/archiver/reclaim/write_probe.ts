@@ -47,6 +47,40 @@ export async function probeNewTarget(target: Target, nowMs: number, random: Rand
   }
 }
 
+async function isAllowed(operation: () => Promise<unknown>): Promise<boolean> {
+  try {
+    await operation();
+    return true;
+  } catch (e) {
+    if (failureOf(e) !== 'refused') throw e;
+    return false;
+  }
+}
+
+/**
+ * As `probeNewTarget`, and also with the requests for large objects and for cleaning up.
+ * @returns the clean-up operations that the target refuses
+ */
+export async function probeAccess(target: Target, nowMs: number, random: Random):
+Promise<string[]> {
+  await probeNewTarget(target, nowMs, random);
+
+  const key = probeKey(nowMs, random);
+  await target.putAsLarge?.(key, BODY);
+
+  const cleanUp = {
+    'delete objects': () => target.delete(key),
+    'list unfinished uploads': async () => {
+      for await (const upload of target.unfinished(key)) await target.abort(upload);
+    },
+  };
+  const refused: string[] = [];
+  for (const [name, operation] of Object.entries(cleanUp)) {
+    if (!await isAllowed(operation)) refused.push(name);
+  }
+  return refused;
+}
+
 /** @throws NOT_OWNER */
 export async function probeWrite(ctx: Context, target: PooledTarget): Promise<ProbeResult> {
   await ctx.checkOwner();

@@ -54,7 +54,7 @@ const RETRY_AFTER_MS_MAX = 20_000;
 /** A page of 1,000 keys of the greatest length is about 3 MiB. */
 const XML_BYTES_MAX = 8 << 20;
 /** Rotated keys take effect after this time. */
-const KEYS_CACHE_MS = 5000;
+export const KEYS_CACHE_MS = 5000;
 const SECRETS_MAX = 600;
 const CERTIFICATE_ERROR = /CERT|SELF_SIGNED|UNABLE_TO_(?:VERIFY|GET)|WRONG_VERSION|^EPROTO$/;
 /** Of AWS, Garage and MinIO. */

@@ -35,7 +35,12 @@ const OTHER_HOSTS_STATUS = 5;
 
 /** The options of a group exclude each other. */
 const EXCLUSIVE = [['target', 'policy', 'from-kit', 'join'], ['kit', 'from-kit', 'join'],
-  ['members', 'from-kit', 'join'], ['images', 'join'], ['no-sync-log', 'join']];
+  ['members', 'from-kit', 'join'], ['images', 'join'], ['no-sync-log', 'join'],
+  ['s3-keys', 'policy', 'from-kit', 'join']];
+
+/** Each option, with those that need it. */
+const NEEDED = [['target', TARGET_OPTIONS], ['s3-keys', ['profile']], ['from-kit', ['drill']]] as
+  const;
 
 interface Outcome {
   status: number;
@@ -57,8 +62,10 @@ const OPTIONS: readonly OptionSpec[] = [
   { long: 'no-sync-log',
     description: 'Create the volume without the sync log, as upstream\'s kernel module requires' },
   { short: 't', long: 'target', value: 'LOCATION', description: 'Archive to a directory or to ' +
-    'https://HOST/BUCKET[/PREFIX]; can be repeated, and can start with NAME=' },
-  { long: 's3-keys', value: 'FILE', description: 'The access keys of the S3 targets' },
+    'https://HOST/BUCKET[/PREFIX]; can be repeated, and can start with NAME=. On a site that is ' +
+    'set up, add this target' },
+  { long: 's3-keys', value: 'FILE', description: 'The access keys of the S3 targets; without ' +
+    '--target, test these keys and replace the present ones' },
   { long: 'profile', value: 'NAME', description: 'Use only this section of the --s3-keys file' },
   { long: 'region', value: 'NAME', description: 'The region of the S3 targets' },
   { long: 'ca', value: 'FILE', description: 'The private CA certificate of the S3 targets' },
@@ -91,7 +98,7 @@ function checkUsage(args: Args): void {
     const [one, other] = group.filter((name) => args.flag(name));
     if (other !== undefined) throw new UsageError(`--${one} and --${other} exclude each other`);
   }
-  for (const [needed, names] of [['target', TARGET_OPTIONS], ['from-kit', ['drill']]] as const) {
+  for (const [needed, names] of NEEDED) {
     const stray = args.flag(needed) ? undefined : names.find((name) => args.flag(name));
     if (stray !== undefined) throw new UsageError(`--${stray} needs --${needed}`);
   }
@@ -212,6 +219,8 @@ export function setupCommand(commands: () => readonly CommandSpec[]): CommandSpe
       ['Make this host the first of a cluster',
         'scoutfs setup --members 10.0.0.1,10.0.0.2,10.0.0.3 --fence fence.conf /mnt/archive'],
       ['Add each other host', 'scoutfs setup --join cluster.join'],
+      ['Add a target', 'scoutfs setup --target second=/backup/second /mnt/archive'],
+      ['Rotate the S3 keys', 'scoutfs setup --s3-keys new.keys /mnt/archive'],
       ['Mount a trial copy of an archive (after a disaster, use scoutfs recover)',
         'scoutfs setup --from-kit archive.kit --drill --images /srv/scoutfs /mnt/trial'],
     ],
