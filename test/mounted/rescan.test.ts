@@ -1,6 +1,6 @@
 /**
  * Growth with two hosts that each reach the volume through loop devices of their own, so that each
- * has to rescan. Covers the commands' messages; test/server/growth.test.ts has the races.
+ * has to rescan. Covers the commands' messages; test/server/growth.slow.test.ts has the races.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
