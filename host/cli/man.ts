@@ -209,6 +209,11 @@ scoutfs\\-fenced \\- fence failed scoutfs mounts
 .RB [ \\-n | \\-\\-check ]
 .RB [ \\-c
 .IR FILE ]
+.br
+.B scoutfs fenced \\-\\-confirm\\-off
+.I ADDRESS
+.RB [ \\-y ]
+.RB [ \\-\\-force ]
 .SH DESCRIPTION
 Before the leader releases the locks of a failed mount, it must be sure that the mount
 cannot write to the devices. It requests fencing by creating the directory
@@ -240,6 +245,8 @@ ADDRESS is a host's IPv4 address in the cluster. AGENT is one of ClusterLabs' fe
 and gets the parameters on standard input. Quote values that contain spaces; # starts a comment.
 A host is fenced when, on each of its lines, the action off has succeeded and the action status
 then reports off. The host stays off. The daemon never powers off its own host.
+It asks every device for its status at its start, after a reload and hourly;
+scoutfs doctor reports the results.
 .SH FENCE PROGRAM
 A fence program of your own must exit with status 0 only when the mount can
 no longer write to either device. Several instances may run at once. One that exceeds the
@@ -263,7 +270,8 @@ The configuration file, unless \\-c is given; /etc/scoutfs/scoutfs\\-fenced.conf
 The directory of the mounts' control trees; /run/scoutfs by default.
 .SH EXIT STATUS
 0 after SIGTERM, SIGINT or \\-n. 1 if the configuration is unreadable or invalid, or if
-\\-\\-check finds a device that fails or a host without one. 2 for invalid options.
+\\-\\-check finds a device that fails or a host without one, or if
+\\-\\-confirm\\-off refuses or times out. 2 for invalid options.
 .SH SEE ALSO
 .BR scoutfs (8)
 `;

@@ -16,6 +16,7 @@ import type { Facts, Level, MountFacts, SetupFacts, VolumeFacts }
 import { findReadableFiles } from '../../host/admin/doctor/readable_files.js';
 import { redactor } from '../../host/admin/doctor/redact.js';
 import { inspectStateDir, probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
+import { statusPath } from '../../host/admin/fencing/status.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
@@ -43,6 +44,7 @@ const HOST: Readonly<Record<string, string>> = {
   '/proc/meminfo': 'MemTotal: 8000000 kB\nMemAvailable: 4000000 kB\n',
   '/proc/7/cmdline': 'node\0/bin/sh\0{}\0', '/proc/7/net/tcp': 'head\n',
   '/proc/8/cmdline': 'node\0/usr/lib/scoutfs-fenced.js\0',
+  [statusPath()]: '{"pid":8,"lines":[],"failed":[]}',
   [`${DISK}/ro`]: '0\n', [`${DISK}/size`]: String(100 * GIB / 512),
   [`${DISK}/device/state`]: 'running\n', [`${DISK}/queue/rotational`]: '0\n',
   [`${DISK}/queue/scheduler`]: '[none] mq-deadline\n',
@@ -132,7 +134,7 @@ const PROBLEMS: readonly [what: string, check: string, Level, RegExp, Prepared][
   ['no fence daemon', 'fence agent', 'warning', /scoutfs-fenced is not running/,
     { host: { '/proc/8/cmdline': 'bash\0' } }],
   ['a pending fence request', 'fencing', 'trouble',
-    /mount 0{15}9 at 10\.9\.0\.3 .* pending for 12 s/,
+    /fencing of 10\.9\.0\.3, .*scoutfs-fenced is not running/,
     { host: { '/proc/8/cmdline': 'bash\0' }, control: Object.fromEntries(Object.entries({
       rid: '0000000000000009', ipv4_addr: '10.9.0.3', reason: 'client_reconnect',
       elapsed_secs: '12', fenced: '0', error: '0',

@@ -108,7 +108,7 @@ async function replaceHost(t: Test, page: Page, site: Site, addHost: string): Pr
   await dead.run('echo before > /mnt/archive/replaced; sync /mnt/archive/replaced');
   await site.bmcs[dead.nr]?.stop();
   await promisify(exec)(dead.powerOffCommand);
-  await page.run('node1, node3', [node1, node3]); // confirm
+  await node1.run(page.next('node1').replace('--confirm-off', '--yes $&'));
   await node3.run('echo between >> /mnt/archive/replaced');
   dead.replaceDisk();
   await site.deliver(dead, '10.0.1.12');

@@ -230,7 +230,7 @@ void t.test('three hosts', { skip: skipUnlessNightly() || skipWithoutNetns(),
   const next = await cluster.newLeader(leader);
   await until(() => /^fence /m.test(next.show('debug', 'pending')), 'a fence request');
   names(tt, await ask(next), [['a fence request waits for a fencing daemon', 'fencing', 'trouble',
-    /fence mount \w+ at 10\.77\.0\.\d has been pending for \d+ s/]]);
+    /fencing of 10\.77\.0\.\d, .*scoutfs-fenced is not running/]]);
 });
 
 /** Writes a future time into a quorum block of an unmounted volume. */

@@ -1,6 +1,6 @@
 /**
  * Cluster checks from this host's point of view: quorum configuration, unreachable members, packet
- * loss, unresponsive daemons, long waits and fence requests.
+ * loss, unresponsive daemons and long waits.
  *
  * The checks send nothing. A blocked port or an MTU mismatch shows in the members' last received
  * datagrams and in the kernel's TCP connection table.
@@ -11,12 +11,11 @@ import type { Endpoint } from '../../env/net.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { isMissing, mayReconnect, quorumText } from '../cluster_view.js';
-import { controlDirOf } from '../../env/os/rundir.js';
-import { openRequests } from '../fencing/requests.js';
 import { addrsText } from '../setup/members.js';
+import { FENCING_CHECK } from './fence_checks.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
-import { asCause, note, problem, warning } from './finding.js';
-import { hasFenceAgent, missingLineAdvice, unlistedHosts } from './host_checks.js';
+import { asCause, hostOf, note, problem, warning } from './finding.js';
+import { missingLineAdvice, unlistedHosts } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
 import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 
@@ -69,6 +68,8 @@ const quorum: Check = {
   }),
 };
 
+const partyOf = (m: ClusterMember): string => m.mountPoint ?? hostOf(m.address);
+
 function unreachable(c: Cluster, m: ClusterMember): Finding[] {
   const place = `slot ${m.slot} at ${m.address}`;
   const port = m.address.split(':')[1] ?? '';
@@ -116,9 +117,13 @@ function unfenced({ slot, address, unfenced: rid }: ClusterMember): Finding[] {
 function withoutSpare(c: Cluster): Finding[] {
   const { quorum: q } = c;
   if (q === null || q.slots <= 2 || q.up > q.needed) return [];
-  const missing = (c.members ?? []).filter((m) => isMissing(c, m)).map((m) => m.slot);
-  return [(q.up < q.needed ? problem : warning)('no_spare', `volume ${c.fsid}`, quorumText(c),
-    `mount slot ${missing.join(', ')} again, or repair the network to it`)];
+  const missing = (c.members ?? []).filter((m) => isMissing(c, m));
+  const slots = missing.map((m) => `slot ${m.slot} at ${hostOf(m.address)}`).join(', ');
+  const advice = `mount ${slots} again, or repair the network to it`;
+
+  const finding = q.up < q.needed ? problem('no_quorum', `volume ${c.fsid}`, quorumText(c), advice)
+    : warning('no_spare', `volume ${c.fsid}`, quorumText(c), advice);
+  return [{ ...finding, parties: missing.map(partyOf) }];
 }
 
 /** A slow device is no fault yet, but the report must not look complete. */
@@ -132,7 +137,8 @@ const members: Check = {
   name: 'members',
   okText: ({ clusters }) => [...new Set(clusters.map(quorumText))].filter(Boolean).join('; '),
   find: ({ clusters }) => clusters.flatMap((c) => [
-    ...(c.members ?? []).flatMap((m) => [...unreachable(c, m), ...unfenced(m)]),
+    ...(c.members ?? []).flatMap((m) => [...unreachable(c, m), ...unfenced(m)]
+      .map((finding) => ({ ...finding, parties: [hostOf(m.address)] }))),
     ...disconnected(c), ...withoutSpare(c), ...unread(c),
   ].map((finding) => ({ ...finding, mount_points: c.here.map((h) => h.mountPoint) }))),
 };
@@ -167,11 +173,11 @@ const packets: Check = {
     return parseConnections(f.system.read(pidPath(pid ?? 'self', 'net/tcp')))
       .filter((c) => c.resent >= RESENT_MIN && c.unsent > 0 &&
         (ports.has(c.remote) || ports.has(c.local)))
-      .map((c) => warning('retransmissions', c.remote,
+      .map((c) => ({ ...warning('retransmissions', c.remote,
         `${c.unsent} bytes are unacknowledged after ${c.resent} ` +
         'retransmissions: the host is down, or large packets are dropped (MTU mismatch)',
-        `ping -M do -s 1472 ${c.remote.split(':')[0] ?? ''}; all interfaces and switches of the ` +
-        'cluster need the same MTU'));
+        `ping -M do -s 1472 ${hostOf(c.remote)}; all interfaces and switches of the ` +
+        'cluster need the same MTU'), parties: [hostOf(c.remote)] }));
   },
 };
 
@@ -194,7 +200,7 @@ const daemons: Check = {
   name: 'daemons',
   okText: (f) => f.mounts.length > 0 ? 'all are responding' : '',
   find: (f) => [
-    ...unresponsive(f).map(asCause),
+    ...unresponsive(f).map((finding) => ({ ...asCause(finding), parties: [finding.subject] })),
     ...f.mounts.flatMap(({ mount: m }) => {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? []
@@ -234,16 +240,27 @@ function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): 
     'the lock until it is fenced and reclaimed; see the other findings';
 }
 
+/** Tells the waits that a lost host explains from others of their kind. */
+function waitId({ clusters }: Facts, { ident, kind, text }: ClusterWait): string {
+  const lacksLeader = clusters.flatMap((c) => c.waiting)
+    .some((other) => other.ident === ident && other.kind === 'server');
+  if (kind === 'drain' && lacksLeader) return 'long_wait:leaderless_drain';
+
+  const isOwnFault = /^(our server failed(?!.*fence)|this mount no longer)/.test(text);
+  return `long_wait:${kind === 'member' && !isOwnFault ? 'election' : kind}`;
+}
+
 /** A follower cannot tell whether a host without a slot has failed, so it names the candidates. */
 function longWait(f: Facts, wait: ClusterWait): Finding {
   const { mountPoint, kind, secs, text } = wait;
   const waited = `has waited for ${kind.replace('_', ' ')} for ${Math.floor(secs)} s`;
   const advice = waitAdvice(f.clusters, wait) ?? '';
+  const id = waitId(f, wait);
 
   const unlisted = WAITS_FOR_FENCING.includes(kind) ? unlistedHosts(f, mountPoint) : [];
-  if (unlisted.length === 0) return problem('long_wait', mountPoint, `${waited}: ${text}`, advice);
+  if (unlisted.length === 0) return problem(id, mountPoint, `${waited}: ${text}`, advice);
 
-  return problem('long_wait', mountPoint,
+  return problem(id, mountPoint,
     `${waited}, possibly for a failed host that cannot be fenced (${
     addrsText(unlisted)}: no line in the table of fence devices): ${text}`,
     `${missingLineAdvice(mountPoint)}; if the wait continues, ${advice}`);
@@ -278,36 +295,6 @@ const waits: Check = {
   },
 };
 
-/** A fence request stays until its mount is reclaimed, which a failed replay prevents. */
-function unreclaimed(mountPoint: string, files: ReadonlyMap<string, string>): Finding[] {
-  return [...files].flatMap(([path, value]) => {
-    const rid = /^fence\/(\w+)\/fenced$/.exec(path)?.[1];
-    return rid === undefined || value.trim() !== '1' ? [] : [note('unreclaimed', mountPoint,
-      `mount ${rid} is fenced, but not reclaimed yet; its locks stay held`,
-      'if this persists, scoutfs cluster shows what the leader is waiting for')];
-  });
-}
-
-const fences: Check = {
-  name: 'fencing',
-  okText: (f) => f.mounts.some((m) => m.mount.quorumSlotNr !== null)
-    ? 'no pending fence requests' : '',
-  find: (f) => f.mounts.flatMap(({ mount: m, files }) => {
-    if (files === null) return [];
-    return openRequests(m.ident, controlDirOf(m.ident), files).map((r) => {
-      const secs = files.get(`fence/${r.rid}/elapsed_secs`)?.trim() ?? '?';
-      const text = `a request to fence mount ${r.rid} at ${r.ipv4Addr} has been pending for ` +
-        `${secs} s; its locks stay held until it is fenced`;
-      return hasFenceAgent(f.system)
-        ? warning('pending', m.mountPoint, `${text}; scoutfs-fenced is running`,
-          'check the fence program')
-        : problem('pending', m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
-          `make sure that the mount is dead, then echo 1 > ${r.dir}/fenced; and run scoutfs ` +
-          'fenced');
-    }).concat(unreclaimed(m.mountPoint, files));
-  }),
-};
-
 const HEARTBEAT = 'mount_options/quorum_heartbeat_timeout_ms';
 
 const timeouts: Check = {
@@ -325,4 +312,4 @@ const timeouts: Check = {
 };
 
 export const CLUSTER_CHECKS: readonly Check[] =
-  [quorum, members, packets, daemons, waits, fences, timeouts];
+  [quorum, members, packets, daemons, waits, FENCING_CHECK, timeouts];

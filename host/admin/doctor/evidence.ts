@@ -9,8 +9,9 @@ import { ARCHIVE_CHECKS } from './archive_checks.js';
 import { DEVICE_CHECKS } from './device_checks.js';
 import type { CheckedFinding } from './examine.js';
 import { CHECK_NAMES } from './examine.js';
+import { areDevicesTested, hasFenceAgent } from './fence_devices.js';
 import type { Facts, MountFacts, SetupFacts, StateDirFacts, VolumeFacts } from './finding.js';
-import { isSyncStarting, unmountedDirs } from './host_checks.js';
+import { isSyncStarting, needsFencing, unmountedDirs } from './host_checks.js';
 import { hasUnrecordedUploadFailure, isInUse, unitsOf } from './setup_checks.js';
 
 /** The names of checks, by mount point. */
@@ -51,7 +52,8 @@ function ofMount(f: Facts, m: MountFacts): string[] {
     ...state, ...f.volumes.filter((v) => v.mounts.includes(m)).flatMap(ofDevices),
     ...when(mayHaveAgent && (report?.running !== true || report.volume === null), ...NEED_AGENT),
     ...when(report?.targets.some(({ unprobed }) => unprobed) === true, 'archive targets'),
-    ...when(cluster?.members === null, 'members'),
+    ...when(cluster?.members === null, 'members', 'fencing'),
+    ...when(needsFencing(f) && hasFenceAgent(f.system) && !areDevicesTested(f), 'fence agent'),
     ...when((files.get('debug/volume') ?? '') === '', 'space', 'work left over', 'change feed'),
     ...when(isSyncStarting(files), 'sync'),
     ...when(logPath !== null && !f.logs.some(({ path }) => path === logPath), 'logs'),

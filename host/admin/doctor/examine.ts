@@ -32,13 +32,14 @@ export interface CheckedFinding extends Finding {
   check: string;
 }
 
-export type ShownFinding = Omit<CheckedFinding, 'id' | 'target'>;
+export type ShownFinding = Omit<CheckedFinding, 'id' | 'target' | 'parties'>;
 
 /** As in `doctor --json`, the support bundle and the dashboard. */
 export function shownFinding(finding: CheckedFinding): ShownFinding {
   const shown: ShownFinding & Partial<CheckedFinding> = { ...finding };
   delete shown.id;
   delete shown.target;
+  delete shown.parties;
   return shown;
 }
 

@@ -35,12 +35,13 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import { isPrivateMount } from '../recover/private_mount.js';
+import { recentFailures } from './fence_devices.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
 import {
-  probeCluster, probeDamagedFiles, probeKitSec, probeModuleMounts, probeStateDir,
+  probeCluster, probeDamagedFiles, probeKitSec, probeModuleMounts, probeStateDir, query,
 } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
@@ -230,6 +231,11 @@ async function probeMetadata(v: VolumeFacts, withPaths: boolean): Promise<void> 
   v.syncLogs = await syncLogStatus(v.meta.path, v.data.path);
 }
 
+async function probeRecordedRids(v: VolumeFacts): Promise<void> {
+  const records = v.sb === null ? null : await query('recordedMounts', v.meta.path);
+  if (records !== null) v.recordedRids = records.mounts.map(({ rid }) => rid);
+}
+
 /** @throws EINVAL for a directory without a mount */
 export async function gather(env: Env, target: Target, withPaths = false): Promise<Facts> {
   const system = env.system ?? realSystem;
@@ -261,6 +267,9 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
 
   const volumes = probed.filter((v) => v.meta.kind !== 'folder');
   await Promise.all(volumes.map((v) => probeMetadata(v, withPaths)));
+  if (recentFailures({ system, nowSec }).length > 0) {
+    await Promise.all(volumes.map(probeRecordedRids));
+  }
   const setups = await Promise.all(setupEntries(system)
     .filter(({ dir }) => isHost || dir === target.dir || wanted.some((m) => m.mountPoint === dir))
     .map(async (entry) => {

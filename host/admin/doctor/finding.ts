@@ -33,6 +33,8 @@ export interface Finding {
   id: string;
   /** The archive target that it is about. */
   target?: string;
+  /** The failed hosts, or mount points of this host, that it is about. No output has them. */
+  parties?: readonly string[];
   level: Level;
   /** The affected device, mount point or address; '' for the host. */
   subject: string;
@@ -45,6 +47,10 @@ export interface Finding {
   is_cause?: true;
   /** The mounts that it was found on. `verdictOf` adds them if the check has not. */
   mount_points?: readonly string[];
+  /** The finding that explains this one (causes.ts). */
+  caused_by?: { check: string; subject: string };
+  /** The checks of the findings that this one explains. */
+  explains?: readonly string[];
 }
 
 /** An `error` or `warn` log line from the last 24 hours. */
@@ -117,6 +123,8 @@ export interface VolumeFacts {
   latestEvent: { sec: number; slot: number } | null;
   /** Bad blocks among those that mounting needs or a mount has reported; null if that failed. */
   badBlocks?: ScrubResult['bad'] | null;
+  /** The mounts that a leader can ask to fence; read only after a failed fence request. */
+  recordedRids?: readonly string[];
   /** From `sync-log status`, if the log is on; null if that failed. */
   syncLogs?: { records: number | null; corruption: string | null } | null;
 }
@@ -190,6 +198,9 @@ export const following = (checks: readonly string[], finding: Finding): Finding 
 export const ofTarget = (target: string, finding: Finding): Finding => ({ ...finding, target });
 
 export const asCause = (finding: Finding): Finding => ({ ...finding, is_cause: true });
+
+/** Removes the port. */
+export const hostOf = (address: string): string => address.split(':')[0] ?? '';
 
 export const needsAttention = ({ level }: Pick<Finding, 'level'>): boolean =>
   level === 'warning' || level === 'trouble';

@@ -4,8 +4,8 @@
  * platform.md lists what each kernel version lacks. Vendors backport features, so a missing
  * feature is only a note, unless the version cannot mount at all.
  */
-import { basename } from 'node:path';
 import { isLocalAddr } from '../../env/host_addr.js';
+import { ipv4String } from '../../env/net.js';
 import { deviceOf, mountTable } from '../../env/os/mount_table.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
@@ -14,9 +14,9 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
 import { bytesText, shellWord } from '../../util/text.js';
 import { addrsText, isLoopback } from '../setup/members.js';
+import { daemonStatus, deviceFindings, hasFenceAgent } from './fence_devices.js';
 import type { Check, Facts, Finding, MountFacts, SetupFacts } from './finding.js';
 import { asCause, note, problem, warning } from './finding.js';
-import { pidPath, procRoot } from '../../env/os/proc.js';
 
 /** The first Linux version with each feature, and the effect on earlier versions. */
 const FEATURES: readonly [major: number, minor: number, without: string][] = [
@@ -31,9 +31,6 @@ const LEAST_AVAILABLE_BYTES = 256 * 1024 * 1024;
 /** Hosts with time synchronization differ by less than this. */
 const CLOCK_MAX_SEC = 10;
 const SBIN = '/sbin';
-const INTERPRETER = /^(node|(ba)?sh$)/;
-/** --check and --dry-run of `scoutfs fenced`, which can be abbreviated. */
-const ONE_SHOT_OPTION = /^(--ch|--dr|-n)/;
 
 function release(system: SystemFiles): string {
   return system.read('/proc/sys/kernel/osrelease').trim();
@@ -176,22 +173,6 @@ const fstab: Check = {
   },
 };
 
-/** Upstream's daemon is a shell script. */
-function isFenceDaemon(cmdline: string): boolean {
-  const [interpreter = '', ...words] = cmdline.split('\0');
-  const [script = '', command] = words.filter((word) => !word.startsWith('-'));
-  const name = basename(script, '.js');
-  return INTERPRETER.test(basename(interpreter)) &&
-    (name === 'scoutfs-fenced' || (name === 'scoutfs' && command === 'fenced')) &&
-    !words.some((word) => ONE_SHOT_OPTION.test(word));
-}
-
-/** Whether a fence agent is running on this host. */
-export function hasFenceAgent(system: SystemFiles): boolean {
-  return system.names(procRoot()).some((pid) => /^\d+$/.test(pid) &&
-    isFenceDaemon(system.read(pidPath(+pid, 'cmdline'))));
-}
-
 /** Whether a local quorum member's volume has slots on other hosts. */
 function hasOtherHosts(f: Facts): boolean {
   return f.volumes.some((v) => v.mounts.some((m) => m.mount.quorumSlotNr !== null) &&
@@ -205,7 +186,8 @@ function setupClusters({ setups = [], volumes }: Facts): SetupFacts[] {
     v.sb !== null && presentSlots(v.sb.qconf).some((s) => !isLoopback(s.at.addr))));
 }
 
-const needsFencing = (f: Facts): boolean => hasOtherHosts(f) || setupClusters(f).length > 0;
+export const needsFencing = (f: Facts): boolean =>
+  hasOtherHosts(f) || setupClusters(f).length > 0;
 
 /** The members, and the other hosts that have mounted the volume. */
 function hostsOf({ volumes }: Facts, { dir, cluster }: SetupFacts): number[] {
@@ -233,9 +215,9 @@ function tableFindings(f: Facts, { dir, fencing }: SetupFacts): Finding[] {
   }
 
   const missing = unlistedHosts(f, dir);
-  return missing.length === 0 ? [] : [warning('unlisted', dir,
+  return missing.length === 0 ? [] : [{ ...warning('unlisted', dir,
     'this host cannot fence all hosts: the table of fence devices has no line for ' +
-    addrsText(missing), missingLineAdvice(dir))];
+    addrsText(missing), missingLineAdvice(dir)), parties: missing.map(ipv4String) }];
 }
 
 /** Any member can become the leader, so every host reports the tests of all members. */
@@ -265,12 +247,15 @@ function recordFindings(f: Facts, s: SetupFacts): Finding[] {
 
 const agent: Check = {
   name: 'fence agent',
-  okText: (f) => needsFencing(f) ? 'scoutfs-fenced is running'
-    : f.mounts.length > 0 ? 'not needed: all quorum slots are on this host' : '',
+  okText: (f) => (daemonStatus(f.system)?.lines.length ?? 0) > 0
+    ? 'scoutfs-fenced is running, and its fence devices have passed their last test'
+    : needsFencing(f) ? 'scoutfs-fenced is running'
+      : f.mounts.length > 0 ? 'not needed: all quorum slots are on this host' : '',
   find(f) {
     const found = [...setupClusters(f).flatMap((s) => tableFindings(f, s)),
       ...(f.setups ?? []).flatMap((s) => recordFindings(f, s))];
-    if (!needsFencing(f) || hasFenceAgent(f.system)) return found;
+    if (!needsFencing(f) && daemonStatus(f.system) === null) return found;
+    if (hasFenceAgent(f.system)) return [...found, ...deviceFindings(f)];
 
     return [...found, warning('not_running', '',
       'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +

@@ -30,6 +30,11 @@ string[] {
   const margin = ' '.repeat(LEVEL_WIDTH + NAME_WIDTH);
   const width = Math.max(TEXT_WIDTH_MIN, columns - margin.length);
   const [first = '', ...more] = wrapped(printable(subject + f.text), width);
+  if (f.explains !== undefined) {
+    more.push(...wrapped(`(also explains the findings of: ${f.explains.join(', ')})`, width));
+  }
+  if (f.caused_by !== undefined) more.push(`(a consequence of: ${f.caused_by.check})`);
+
   const advice = f.advice === '' ? [] : adviceLines(f.advice, width - ARROW.length);
   return [
     `${level}${f.check.padEnd(NAME_WIDTH)}${first}`, ...more.map((line) => margin + line),

@@ -42,7 +42,7 @@ async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null
 }
 
 /** @returns null if the mount does not respond, or this user is not root */
-async function query<Q extends StateQuery>(name: Q, ...args: string[]):
+export async function query<Q extends StateQuery>(name: Q, ...args: string[]):
 Promise<StateReply<Q> | null> {
   const program = fileURLToPath(programUrl('admin/doctor/state_probe_main.js'));
   const out = await runBounded('unset NODE_OPTIONS NODE_EXTRA_CA_CERTS; exec "$@"',

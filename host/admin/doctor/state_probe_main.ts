@@ -2,15 +2,17 @@
  * The child process of state_probe.ts, for the queries that a shell cannot make.
  *
  * Arguments: a `StateQuery` and its parameters. It prints the result as JSON, and fails if it
- * cannot tell. It only reads, with calls that upstream's module has too.
+ * cannot tell. It uses only calls that upstream's module has too, and writes only the probe block.
  */
 import { openFilesystem } from '../../api/filesystem.js';
 import { openFile } from '../../api/open.js';
 import { realEnv } from '../../env/env.js';
+import { keepingAlive } from '../../env/keep_alive.js';
 import { SPARE_DIR, STATE_FILE, VITAL, kitSecOf } from '../../observe/archive/state_dir.js';
 import { ARC, TOTALS_ID, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { addrsWithoutSlot, fenceRecords } from '../fencing/records.js';
+import { addrsWithoutSlot, answeringMounts, fenceRecords, recordedMounts } from
+  '../fencing/records.js';
 
 /** Whether any file refers to a container. */
 async function hasArchivedFiles(dir: string): Promise<boolean> {
@@ -63,7 +65,12 @@ function withoutSlot(meta: string): Promise<number[]> {
   return addrsWithoutSlot(realEnv, meta);
 }
 
-const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, withoutSlot };
+const QUERIES = {
+  hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, withoutSlot,
+  recordedMounts: (meta: string) => recordedMounts(realEnv, meta),
+  answering: (meta: string, ...rids: string[]) => keepingAlive(() =>
+    answeringMounts(realEnv, meta, rids)),
+};
 export type StateQuery = keyof typeof QUERIES;
 export type StateReply<Q extends StateQuery> = Awaited<ReturnType<(typeof QUERIES)[Q]>>;
 

@@ -10,6 +10,7 @@ import { lacksCurrentKit, recoveryPointText, reportIn }
   from '../../observe/archive/agent_report.js';
 import { ageText, counted, printable } from '../../util/text.js';
 import { OBJECT_CHECK, currentReport } from './archive_checks.js';
+import { withCauses } from './causes.js';
 import { mountPointsOf, undecidedChecks } from './evidence.js';
 import type { CheckedFinding } from './examine.js';
 import { examine } from './examine.js';
@@ -72,8 +73,8 @@ function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeS
 
 export function verdictOf(f: Facts): Verdict {
   const undecided = undecidedChecks(f);
-  const findings = examine(f).map((one) =>
-    (needsAttention(one) ? { ...one, mount_points: mountPointsOf(f, undecided, one) } : one));
+  const findings = withCauses(f, examine(f).map((one) =>
+    (needsAttention(one) ? { ...one, mount_points: mountPointsOf(f, undecided, one) } : one)));
   const archived = f.mounts.filter(({ files }) => reportIn(files) !== null);
   const dirs = [...new Set([...(f.setups ?? []).map(({ dir }) => dir),
     ...archived.map(({ mount }) => mount.mountPoint)])];
@@ -87,15 +88,23 @@ export function verdictOf(f: Facts): Verdict {
     undecided: [...new Set(anywhere)], undecided_by_mount: byMount };
 }
 
-export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string {
+/** @param points the recovery points that are printed below it */
+export function summaryText(findings: readonly Pick<Finding, 'level'>[],
+  points: readonly (number | null)[] = []): string {
   const count = (level: Level, noun: string): string[] => {
     const nr = findings.filter((f) => f.level === level).length;
     return nr === 0 ? [] : [counted(nr, noun)];
   };
 
   const bad = [...count('trouble', 'problem'), ...count('warning', 'warning')];
-  return bad.length === 0 ? 'No problems found.' : `${bad.join(', ')}.`;
+  if (bad.length > 0) return `${bad.join(', ')}.`;
+
+  return points.includes(null)
+    ? 'No problems found so far, but a recovery point is not confirmed yet.' : 'No problems found.';
 }
+
+export const recoveryPoints = ({ volumes }: Verdict): (number | null)[] =>
+  volumes.map((volume) => volume.recovery_point_sec);
 
 export function volumeLines(volume: VolumeSummary, nowSec: number): string[] {
   const { last } = volume;

@@ -14,7 +14,7 @@ import { fieldsOf } from '../cluster_view.js';
 import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT } from '../../disk/sync_log/read.js';
 import { clusterKey } from './key_check.js';
 import type { Check, Facts, Finding, LogLine, MountFacts, VolumeFacts } from './finding.js';
-import { note, problem, warning } from './finding.js';
+import { hostOf, note, problem, warning } from './finding.js';
 
 const HOUR_SEC = 3600;
 const DAY_SEC = 24 * HOUR_SEC;
@@ -159,10 +159,11 @@ const feed: Check = {
     if (secs * 1000 < FEED_LATE_MS) return [];
     const rid = line.get('rid') ?? '';
     const here = f.mounts.find(({ mount }) => hex16(mount.rid) === rid)?.mount.mountPoint;
-    return [problem('held', m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
+    return [{ ...problem('held', m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
       here === undefined ? '' : ` (${here})`} has held back the change feed for ${secs} s: ` +
       `watch and walk-inodes list nothing from seq ${line.get('seq') ?? ''} on`,
-    'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced')];
+    'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced'),
+    parties: [here ?? hostOf(line.get('addr') ?? '')] }];
   })),
 };
 
@@ -280,6 +281,8 @@ function firstLine(text: string): string {
 
 const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
+const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced within/;
+
 /** A scrub does not read sync logs, which are in free blocks. */
 function corruptionAdvice(message: string): string {
   return /sync log of mount|SYNC_LOG_CORRUPT/.test(message)
@@ -303,7 +306,8 @@ const logs: Check = {
     const kinds = kindsOf(lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l)));
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
       const isCorrupt = CORRUPTION.test(last.text);
-      found.push((isCorrupt ? problem : warning)('error', path,
+      const id = FENCE_ERROR.test(last.text) ? 'fence_error' : 'error';
+      found.push((isCorrupt ? problem : warning)(id, path,
         `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
         isCorrupt ? corruptionAdvice(last.text) : ''));

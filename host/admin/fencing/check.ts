@@ -1,17 +1,22 @@
 /**
  * `scoutfs fenced --check`: runs the status action of every fence device, and looks for devices of
  * two hosts, and for hosts of the local mounts' clusters that have none. It changes no power state.
+ * The daemon and `setup` make the same test, and each result is recorded for `doctor`.
  */
 import { hash } from 'node:crypto';
 import { basename } from 'node:path';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
+import type { Net } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
 import { hasFailed, linesOf, memberStates } from '../../super/member_states.js';
 import type { ToolIo } from '../io.js';
+import type { PowerStatus } from './agent.js';
 import { powerStatus } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
 import type { ChildContext } from './child.js';
+import type { LoadedLine } from './status.js';
+import { lineKey, writeLineTest } from './status.js';
 
 /** The list of members is read from the metadata device, which may be slow. */
 const MOUNT_TIMEOUT_MS = 20_000;
@@ -102,6 +107,57 @@ export function tableDigest(table: readonly FenceDevice[]): string {
   return hash('sha256', lines.sort().join());
 }
 
+interface DeviceTest extends PowerStatus {
+  device: FenceDevice;
+  /** Null if the test has passed. */
+  failure: string | null;
+}
+
+async function offFault(net: Pick<Net, 'isLocal'>, { addrs, agent }: FenceDevice,
+  skippedFsid: bigint | null): Promise<string | null> {
+  if (addrs.some((addr) => net.isLocal?.(addr) === true)) {
+    return `${basename(agent)} reports that this host is off: check that the line names the ` +
+      'device of this host';
+  }
+
+  const { connected } = await clusterAddrs(skippedFsid, () => undefined);
+  return !addrs.some((addr) => connected.includes(addr)) ? null
+    : `${basename(agent)} reports that the host is off, but it is connected to the cluster: ` +
+      'check that the line names the device of that host';
+}
+
+/** Yields the results in the order of the table. A cancelled test has none. */
+export async function* testDevices(net: Pick<Net, 'isLocal'>, table: readonly FenceDevice[],
+  c: ChildContext, parallelMax: number, skippedFsid: bigint | null = null):
+AsyncGenerator<DeviceTest> {
+  const test = async (device: FenceDevice): Promise<DeviceTest[]> => {
+    const { power, text } = await powerStatus(device, c);
+    if (power === 'unknown' && c.cancel?.aborted === true) return [];
+
+    const failure = power === 'on' ? null
+      : power === 'off' ? await offFault(net, device, skippedFsid) : text;
+    writeLineTest(device, { sec: c.clock.now().sec, failure });
+    return [{ device, power, text, failure }];
+  };
+
+  for (let at = 0; at < table.length; at += parallelMax) {
+    yield* (await Promise.all(table.slice(at, at + parallelMax).map(test))).flat();
+  }
+}
+
+/** A copied line would power off the wrong host, while the failed one is taken for fenced. */
+function sharingFault(table: readonly FenceDevice[], device: FenceDevice): string | null {
+  const first = table.find((other) => deviceKey(other) === deviceKey(device)) ?? device;
+  return first.addrs.join() === device.addrs.join() ? null
+    : `${first.addrs.map(ipv4String).join()} has the same fence device: correct the parameters ` +
+      'that select it, such as ip and plug, or list all addresses of one host on one line';
+}
+
+export function loadedLines(table: readonly FenceDevice[]): LoadedLine[] {
+  return table.map((device) => ({ key: lineKey(device), where: device.where,
+    addrs: device.addrs.map(ipv4String), fault: sharingFault(table, device) }));
+}
+
 /**
  * Prints a line for each device and each missing host.
  * @param skippedFsid a volume whose hosts need no line
@@ -115,38 +171,20 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     io.out(`${subject}: FAILED: ${why}`);
   };
   const isLocal = (addr: number): boolean => io.env.net.isLocal?.(addr) === true;
-  const { all, connected } = await clusterAddrs(skippedFsid, (ident) => {
+  const { all } = await clusterAddrs(skippedFsid, (ident) => {
     fail(`mount ${ident}`, 'it is not responding, so the hosts of its cluster are unknown', true);
   });
 
-  for (let at = 0; at < table.length; at += parallelMax) {
-    const results = await Promise.all(table.slice(at, at + parallelMax)
-      .map(async (device) => ({ device, ...await powerStatus(device, c) })));
-    for (const { device, power, text } of results) {
-      const [host, agent] = [device.addrs.map(ipv4String).join(), basename(device.agent)];
-      if (power === 'off') for (const addr of device.addrs) off.add(addr);
-      if (power === 'unknown') {
-        fail(host, `${device.where}: ${text}`, true);
-      } else if (power === 'off' && device.addrs.some(isLocal)) {
-        fail(host, `${device.where}: ${agent} reports that this host is off: check that the line ` +
-          'names the device of this host');
-      } else if (power === 'off' && device.addrs.some((addr) => connected.includes(addr))) {
-        fail(host, `${device.where}: ${agent} reports that the host is off, but it is connected ` +
-          'to the cluster: check that the line names the device of that host');
-      } else {
-        io.out(`${host}: power is ${power} (${agent})${text && `: ${text}`}`);
-      }
-    }
-  }
-  // A copied line would power off the wrong host, while the failed one is taken for fenced.
-  const hostOf = new Map<string, string>();
-  for (const device of table) {
+  for await (const test of testDevices(io.env.net, table, c, parallelMax, skippedFsid)) {
+    const { device, power, text, failure } = test;
     const host = device.addrs.map(ipv4String).join();
-    const other = hostOf.get(deviceKey(device)) ?? host;
-    hostOf.set(deviceKey(device), other);
-    if (other === host) continue;
-    fail(host, `${device.where}: ${other} has the same fence device: correct the parameters ` +
-      'that select it, such as ip and plug, or list all addresses of one host on one line');
+    if (power === 'off') for (const addr of device.addrs) off.add(addr);
+
+    if (failure !== null) fail(host, `${device.where}: ${failure}`, power === 'unknown');
+    else io.out(`${host}: power is ${power} (${basename(device.agent)})${text && `: ${text}`}`);
+  }
+  for (const { addrs, where, fault } of loadedLines(table)) {
+    if (fault !== null) fail(addrs.join(), `${where}: ${fault}`);
   }
   for (const addr of all) {
     if (table.some((d) => d.addrs.includes(addr)) || isLocal(addr)) continue;

@@ -50,6 +50,9 @@ export interface FenceJobDeps {
   net: Pick<Net, 'isLocal'>;
   /** The current configuration. */
   setup(): FenceSetup;
+  /** Called before a job starts. */
+  starting?(): void;
+  failed?(request: FenceRequest, failure: string): void;
   out(text: string): void;
   err(text: string): void;
 }
@@ -88,6 +91,10 @@ export class FenceJobs {
     return this.stopping.signal.aborted;
   }
 
+  get isIdle(): boolean {
+    return this.jobs.size === 0;
+  }
+
   /** Starts a job for each new request among those that `scan` finds open. */
   async poll(scan: () => Promise<FenceRequest[]>): Promise<void> {
     // The scan may read a request just before its job closes it.
@@ -98,6 +105,7 @@ export class FenceJobs {
     }
     for (const r of requests) {
       if (this.isStopping || busy.has(r.dir) || this.leftToLeader.has(r.dir)) continue;
+      this.d.starting?.();
       this.jobs.set(r.dir, this.run(r).finally(() => { this.jobs.delete(r.dir); }));
     }
   }
@@ -158,7 +166,10 @@ export class FenceJobs {
       d.err(`error: rid ${r.rid}: stopped before ${run || 'the fence agent'} had finished`);
       return;
     }
-    if (failure !== null) d.err(`error: rid ${r.rid}: ${failure}`);
+    if (failure !== null) {
+      d.err(`error: rid ${r.rid}: ${failure}`);
+      d.failed?.(r, failure);
+    }
     const flag = failure === null ? 'fenced' : 'error';
     if (await writeControl(join(r.dir, flag), '1')) d.out(`rid ${r.rid}: ${flag}`);
     else d.out(`rid ${r.rid}: ${flag}, but the request no longer exists`);

@@ -8,17 +8,31 @@
  */
 import { openFile } from '../../api/open.js';
 import { Core } from '../../core/core.js';
+import { QUORUM_EVENT_BEGIN } from '../../core/format.js';
+import type { SuperBlock } from '../../core/format.js';
+import { MountProbe } from '../../disk/mount_probe.js';
 import { readOfflineSuper } from '../../disk/super.js';
+import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
+import type { Endpoint } from '../../env/net.js';
 import { ipv4String } from '../../env/net.js';
+import { isMarkedRid } from '../../net/rid_mark.js';
 import type { FenceRecord } from '../../observe/archive/state_dir.js';
 import { STATE_FILE, fenceRecordOf } from '../../observe/archive/state_dir.js';
 import { ARC, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { slotRid } from '../../server/fence.js';
+import type { MountedClient } from '../../server/mounted_clients.js';
 import { readMountedClients } from '../../server/mounted_clients.js';
+import { leadersToFence, presentSlots, quorumEvent, readQuorumBlock } from
+  '../../server/quorum/quorum_block.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
+import { hex16 } from '../../util/text.js';
 
 const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
+/** Our mounts look for a probe once per second. */
+const REPLY_WAIT_MS = 5000;
+const READS_MAX = 3;
 
 export type { FenceRecord };
 
@@ -42,14 +56,65 @@ Promise<Map<number, FenceRecord>> {
   return records;
 }
 
-/** Reads the metadata device, because only the leader lists these mounts in a control file. */
-export function addrsWithoutSlot(env: Env, meta: string): Promise<number[]> {
-  return withDevice(env, forReading(meta), async (device) => {
-    const core = new Core(env.random, { memoryBytes: CORE_MEMORY_BYTES });
+export interface RecordedMounts {
+  /** All that a leader can ask to fence. `isSlot` stands for a corrupt quorum block's mount. */
+  mounts: { rid: string; addr: number; isSlot?: true }[];
+  /** The last mount of each slot; `writeNr` is null for a corrupt quorum block. */
+  slots: { nr: number; at: Endpoint; rid: string; isOurs: boolean; writeNr: number | null }[];
+}
+
+/** @throws ESTALE if commits keep replacing the blocks */
+async function readClients(env: Env, device: Device):
+Promise<{ sb: SuperBlock; clients: MountedClient[] }> {
+  const core = new Core(env.random, { memoryBytes: CORE_MEMORY_BYTES });
+  for (let attempt = 1; ; attempt++) {
     const { sb } = await readOfflineSuper(device);
     core.setVolume(device, sb.hdr.fsid, sb.totalMetaBlocks);
+    try {
+      return { sb, clients: await readMountedClients(core, sb.mountedClients) };
+    } catch (e) {
+      if (attempt === READS_MAX || asScoutfsError(e).errno !== 'ESTALE') throw e;
+    }
+  }
+}
 
-    const mounts = await readMountedClients(core, sb.mountedClients);
-    return [...new Set(mounts.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
+/** Reads the metadata device, because only the leader lists these mounts in a control file. */
+export async function addrsWithoutSlot(env: Env, meta: string): Promise<number[]> {
+  const { clients } = await withDevice(env, forReading(meta), (device) => readClients(env, device));
+  return [...new Set(clients.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
+}
+
+export function recordedMounts(env: Env, meta: string): Promise<RecordedMounts> {
+  return withDevice(env, forReading(meta), async (device) => {
+    const { sb, clients } = await readClients(env, device);
+    const slots = await Promise.all(presentSlots(sb.qconf).map(async (slot) =>
+      ({ ...slot, block: await readQuorumBlock(device, slot.nr, sb.hdr.fsid).catch(() => null) })));
+    const blocks = slots.flatMap(({ nr, block }) => (block === null ? [] : { slot: nr, block }));
+    const leaders = leadersToFence(blocks, Infinity, 0n);
+
+    return {
+      mounts: [
+        ...clients.map(({ rid, addr }) => ({ rid: hex16(rid), addr: addr.addr })),
+        ...slots.flatMap(({ nr, at: { addr }, block }) => (block === null
+          ? [{ rid: hex16(slotRid(nr)), addr, isSlot: true as const }]
+          : leaders.filter(({ slot }) => slot === nr)
+            .map(({ rid }) => ({ rid: hex16(rid), addr })))),
+      ],
+      slots: slots.map(({ nr, at, block }) => {
+        const rid = block === null ? 0n : quorumEvent(block, QUORUM_EVENT_BEGIN).rid;
+        return { nr, at, rid: hex16(rid), isOurs: rid !== 0n && isMarkedRid(rid),
+          writeNr: block?.writeNr ?? null };
+      }),
+    };
+  });
+}
+
+/** The mounts that reply to a question in the probe block, which is all that this writes. */
+export function answeringMounts(env: Env, meta: string, rids: readonly string[]):
+Promise<string[]> {
+  return withDevice(env, { path: meta, opts: {} }, async (device) => {
+    const areSilent = await Promise.all(rids.map((rid) =>
+      new MountProbe(env, device, [BigInt(`0x${rid}`)]).staysSilent(REPLY_WAIT_MS)));
+    return rids.filter((_, i) => areSilent[i] === false);
   });
 }

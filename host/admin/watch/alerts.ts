@@ -9,6 +9,7 @@
  *     that it cannot hide another fault for long
  */
 import { OBJECT_CHECK } from '../doctor/archive_checks.js';
+import { follows as isEffect, isUnexplained } from '../doctor/causes.js';
 import type { CheckedFinding } from '../doctor/examine.js';
 import { needsAttention } from '../doctor/finding.js';
 import type { Verdict } from '../doctor/verdict.js';
@@ -41,13 +42,7 @@ export function lackingIn(others: readonly Alert[], alerts: readonly Alert[]): A
 
 const targetOf = ({ finding }: Alert): string | undefined => finding.target;
 
-/** An effect that names a target follows only from a fault of that target. */
-function follows(effect: Alert, cause: Alert): boolean {
-  const { check, is_cause: isCause, mount_points: dirs = [] } = cause.finding;
-  return isCause === true && effect.finding.follows?.includes(check) === true &&
-    dirs.some((dir) => effect.finding.mount_points?.includes(dir)) &&
-    [undefined, targetOf(cause)].includes(targetOf(effect));
-}
+const follows = (effect: Alert, cause: Alert): boolean => isEffect(effect.finding, cause.finding);
 
 function isSameOutage(effect: Alert, cause: Alert): boolean {
   return follows(effect, cause) && effect.finding.level === cause.finding.level &&
@@ -72,7 +67,9 @@ export function impliedAlerts(delivered: readonly Alert[], open: readonly Alert[
 
 /** The alerts after a run of the checks. */
 export function nextAlerts(before: readonly Alert[], verdict: Verdict): Alert[] {
-  const byKey = new Map(verdict.findings.filter(needsAttention).map((f) => [keyOf(f), f]));
+  const bad = verdict.findings.filter(needsAttention);
+  // Of the findings with one key, an independent one must not give way to a consequence.
+  const byKey = new Map([...bad, ...bad.filter(isUnexplained)].map((f) => [keyOf(f), f]));
   const ageOf = (key: string): number =>
     Math.min(before.find((alert) => alert.key === key)?.ageRuns ?? -1, RECENT_RUNS_MAX) + 1;
   const found = [...byKey]
@@ -90,7 +87,8 @@ export function nextAlerts(before: readonly Alert[], verdict: Verdict): Alert[] 
 
   const all = [...found, ...held];
   const causes = all.filter(({ heldRuns }) => heldRuns <= HELD_RUNS_MAX);
-  const consequences = added.filter((alert) => causes.some((cause) => follows(alert, cause)));
+  const consequences = added.filter((alert) => !isUnexplained(alert.finding) ||
+    causes.some((cause) => follows(alert, cause)));
   return lackingIn(consequences, all);
 }
 

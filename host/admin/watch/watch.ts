@@ -17,12 +17,13 @@ import { runRoot } from '../../env/os/rundir.js';
 import { programUrl } from '../../env/paths.js';
 import { errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
+import { isUnexplained } from '../doctor/causes.js';
 import type { CheckedFinding } from '../doctor/examine.js';
 import { CHECK_NAMES } from '../doctor/examine.js';
 import { needsAttention, problem } from '../doctor/finding.js';
 import { findingLines } from '../doctor/lines.js';
 import type { Verdict } from '../doctor/verdict.js';
-import { summaryText, volumeLines } from '../doctor/verdict.js';
+import { recoveryPoints, summaryText, volumeLines } from '../doctor/verdict.js';
 import { HEALTH_DIR, recordFields } from '../health_records.js';
 import type { ToolIo } from '../io.js';
 import { checkProgram, deliver } from '../notify_program.js';
@@ -55,10 +56,12 @@ function reportLines({ open, delivered, ended }: WatchState, verdict: Verdict, n
 string[] {
   const added = lackingIn(delivered, open);
   const known = lackingIn(added, open);
-  const others = verdict.findings.filter((f) => needsAttention(f) && !findingsOf(open).includes(f));
+  const others = verdict.findings
+    .filter((f) => needsAttention(f) && isUnexplained(f) && !findingsOf(open).includes(f));
 
   return [
-    `scoutfs on ${printable(hostname())}: ${summaryText(findingsOf(open))}`,
+    `scoutfs on ${printable(hostname())}: ${
+      summaryText(findingsOf(open), recoveryPoints(verdict))}`,
     ...section('New:', findingsOf(added)),
     ...section('Still present:', findingsOf(known.filter((a) => a.heldRuns === 0))),
     ...section('Not confirmed as repaired:', findingsOf(known.filter((a) => a.heldRuns > 0))),

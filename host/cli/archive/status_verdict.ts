@@ -55,7 +55,7 @@ export function verdictLines(facts: StatusFacts, io: Pick<ToolIo, 'style'>): str
 
   return [
     summaryText([...problems.map(() => ({ level: 'trouble' as const })),
-      ...warnings.map(() => ({ level: 'warning' as const }))]),
+      ...warnings.map(() => ({ level: 'warning' as const }))], [pointSec]),
     ...problems.map((text) => `${io.style('red', 'problem'.padEnd(LABEL_WIDTH))} ${text}`),
     ...warnings.map((text) => `${io.style('yellow', 'warning'.padEnd(LABEL_WIDTH))} ${text}`),
     recoveryPointText(pointSec, status.at / 1000),

@@ -5,7 +5,9 @@
  * page and its assets come from the package (dashboard/page/, built by scripts/bundle.js), so it
  * works without network access.
  */
-import { examine, shownFinding } from '../../admin/doctor/examine.js';
+import { isUnexplained } from '../../admin/doctor/causes.js';
+import { shownFinding } from '../../admin/doctor/examine.js';
+import { verdictOf } from '../../admin/doctor/verdict.js';
 import { isStopped } from '../../env/os/proc.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { readControl } from '../../env/os/control_access.js';
@@ -77,7 +79,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     doctor: async () => {
       const facts = await gather(env, {});
       const shownFacts = dir === undefined ? facts : await restricted(facts, mounts());
-      return examine(shownFacts).map(shownFinding);
+      return verdictOf(shownFacts).findings.filter(isUnexplained).map(shownFinding);
     },
   });
   const pages = new Pages(PAGE_DIR, newToken(env.random), feed);

@@ -10,6 +10,7 @@
  * With --notify it also keeps a state, and runs a program when the findings change (admin/watch/).
  */
 import { resolve } from 'node:path';
+import { isUnexplained } from '../../admin/doctor/causes.js';
 import type { CheckedFinding } from '../../admin/doctor/examine.js';
 import { shownFinding } from '../../admin/doctor/examine.js';
 import type { Target } from '../../admin/doctor/facts.js';
@@ -18,7 +19,7 @@ import type { Facts, Level } from '../../admin/doctor/finding.js';
 import { CANNOT_RUN_STATUS, needsAttention, worstOf } from '../../admin/doctor/finding.js';
 import { findingLines } from '../../admin/doctor/lines.js';
 import type { Verdict } from '../../admin/doctor/verdict.js';
-import { summaryText, verdictOf, volumeLines } from '../../admin/doctor/verdict.js';
+import { recoveryPoints, summaryText, verdictOf, volumeLines } from '../../admin/doctor/verdict.js';
 import { watchHost } from '../../admin/watch/watch.js';
 import { isInMount } from '../../env/fuse/mount.js';
 import { counted } from '../../util/text.js';
@@ -40,27 +41,30 @@ function linesOf(findings: readonly CheckedFinding[], io: CommandIo): string[] {
   return findings.flatMap((f) => findingLines(f, io, io.columns === 0 ? Infinity : io.columns));
 }
 
-function terminalLines(facts: Facts, { findings, volumes }: Verdict, isVerbose: boolean,
-  io: CommandIo): string[] {
+function terminalLines(facts: Facts, verdict: Verdict, isVerbose: boolean, io: CommandIo):
+string[] {
+  const { findings, volumes } = verdict;
+  const causes = findings.filter(isUnexplained);
   const rest = findings.filter((f) => !needsAttention(f));
   const notes = rest.filter(({ level }) => level === 'note').length;
   const hint = `--verbose shows all checks${notes === 0 ? '' : ` and ${counted(notes, 'note')}`}.`;
 
   return [
-    summaryText(findings), ...facts.isRoot ? [] : [NOT_ROOT],
-    ...linesOf(findings.filter(needsAttention), io),
+    summaryText(causes, recoveryPoints(verdict)), ...facts.isRoot ? [] : [NOT_ROOT],
+    ...linesOf((isVerbose ? findings : causes).filter(needsAttention), io),
     ...volumes.flatMap((volume) => ['', ...volumeLines(volume, facts.nowSec)]),
     '', ...isVerbose ? linesOf(rest, io) : [hint],
   ];
 }
 
 function outputLines(facts: Facts, verdict: Verdict, args: Args, io: CommandIo): string[] {
-  const { findings } = verdict;
-  if (args.flag('quiet')) return linesOf(findings.filter(needsAttention), io);
+  const causes = verdict.findings.filter(isUnexplained);
+  if (args.flag('quiet')) return linesOf(causes.filter(needsAttention), io);
   // `io.columns` is 0 also on a serial console.
   if (process.stdout.isTTY) return terminalLines(facts, verdict, args.flag('verbose'), io);
 
-  return [...linesOf(findings, io), '', ...facts.isRoot ? [] : [NOT_ROOT], summaryText(findings)];
+  return [...linesOf(args.flag('verbose') ? verdict.findings : causes, io), '',
+    ...facts.isRoot ? [] : [NOT_ROOT], summaryText(causes)];
 }
 
 async function notify(program: string, args: Args, io: CommandIo): Promise<number> {
@@ -99,7 +103,7 @@ export const doctorCommand: CommandSpec = {
     '0 if healthy, 1 for warnings, 2 for problems (level trouble), 3 if the checks cannot run',
   options: [
     { short: 'q', long: 'quiet', description: 'Show only warnings and problems' },
-    { short: 'v', long: 'verbose', description: 'On a terminal, show all checks and notes too' },
+    { short: 'v', long: 'verbose', description: 'Show all checks, notes and consequences too' },
     { long: 'notify', value: 'PROGRAM', description: 'If a warning or problem has appeared or ' +
       'ended since the last such run, run PROGRAM with the findings on standard input' },
   ],
