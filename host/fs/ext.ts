@@ -181,10 +181,14 @@ export class Extents {
     }
     out.blkno = u64(items.val, 0);
     out.flags = items.val.getUint8(8);
-    const outside = out.blkno !== 0 &&
-      (out.blkno < this.firstBlkno || out.blkno + out.len > this.endBlkno());
-    if (outside || (out.flags & SEF_UNKNOWN) !== 0) {
+    if ((out.blkno !== 0 && out.blkno < this.firstBlkno) || (out.flags & SEF_UNKNOWN) !== 0) {
       throw this.corrupt(ino, key.second, key.third);
+    }
+    if (out.blkno !== 0 && out.blkno + out.len > this.endBlkno()) {
+      throw new ScoutfsError('EXTENT_ITEM', 'EIO', {
+        message: `inode ${ino}: an extent lies past the end of the data device; the device needs ` +
+          `a rescan, or the extent is corrupt (last block ${key.second}, length ${key.third})`,
+      });
     }
     return true;
   }

@@ -13,7 +13,7 @@ import type { Client } from '../mount/client.js';
 import { JobBackoff, jobFailure } from './job_backoff.js';
 import { MergeThread } from './merge_thread.js';
 import type { Log } from '../observe/log.js';
-import type { CorruptionLog } from '../observe/corruption_log.js';
+import type { Corruption, CorruptionLog } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
 import type { Triggers } from '../observe/triggers.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -36,6 +36,8 @@ export interface BackgroundDeps {
   counters: Counters;
   triggers: Triggers;
   corruption: CorruptionLog;
+  /** A job keeps failing on this block. */
+  corrupt: (corruption: Corruption | null) => void;
   orphanDelayMs(): number;
 }
 
@@ -64,8 +66,8 @@ export class BackgroundLoops {
 
   constructor(private readonly d: BackgroundDeps) {
     this.backoff = {
-      merge: new JobBackoff('log merge', d.log, d.corruption),
-      compact: new JobBackoff('srch compaction', d.log, d.corruption),
+      merge: new JobBackoff('log merge', d.log, d.corrupt),
+      compact: new JobBackoff('srch compaction', d.log, d.corrupt),
     };
     this.thread = new MergeThread(d.env, d.vol, d.lease, d.counters, d.triggers, (what, error) => {
       this.backoff[what].failed(error);

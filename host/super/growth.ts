@@ -11,14 +11,12 @@
  */
 import type { NetResizeDevices, SuperBlock } from '../core/format.js';
 import { isShortDeviceError } from '../disk/short_device.js';
-import type { Clock } from '../env/clock.js';
 import type { Client } from '../mount/client.js';
 import type { DeviceSizes, GrowthReport, UnconfirmedMount } from '../net/growth_messages.js';
 import { NO_SIZES, growthReport } from '../net/growth_messages.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { growthLine } from '../observe/growth_lines.js';
 import type { Log } from '../observe/log.js';
-import type { Pending } from '../observe/pending.js';
 import {
   MOUNT_UNSUPPORTED, UNVERIFIED_ADVICE, growthRefusal, growthWarning,
 } from '../server/growth_text.js';
@@ -29,7 +27,6 @@ const LEADER_UNSUPPORTED = "the leader runs upstream's module or an earlier rele
   'and checks only its own devices';
 
 export interface GrowthDeps {
-  clock: Clock;
   log: Log;
   rid: bigint;
   client: Client;
@@ -42,7 +39,8 @@ export interface GrowthDeps {
 export class MountGrowth {
   /** The contents of `debug/growth`. */
   lastOutcome = '';
-  private shortDevice: Pending | null = null;
+  /** The error that was logged for a device that is still too small. */
+  private shortDevice: string | null = null;
 
   constructor(private readonly d: GrowthDeps) {}
 
@@ -68,7 +66,7 @@ export class MountGrowth {
 
   /** Passes on a read of the super block, which compares the volume's totals with the devices. */
   async watch(reading: Promise<SuperBlock>): Promise<SuperBlock> {
-    const { clock, log } = this.d;
+    const { log } = this.d;
     try {
       const sb = await reading;
       if (this.shortDevice === null) return sb;
@@ -78,17 +76,12 @@ export class MountGrowth {
       this.shortDevice = null;
       return sb;
     } catch (e) {
-      if (isShortDeviceError(e) && this.shortDevice?.text !== e.message) {
-        this.shortDevice = { kind: 'device', sinceMs: clock.monotonicMs(), text: e.message };
+      if (isShortDeviceError(e) && this.shortDevice !== e.message) {
+        this.shortDevice = e.message;
         log.error(e.message);
       }
       throw e;
     }
-  }
-
-  /** The wait for a rescan. */
-  pending(): Pending[] {
-    return this.shortDevice === null ? [] : [this.shortDevice];
   }
 
   private async request(totals: NetResizeDevices):

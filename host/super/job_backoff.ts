@@ -5,7 +5,7 @@
  * gets new roots, so repeated failures on one block mean that it is corrupt. The job is then
  * stalled: that is logged once, and the delay doubles with every attempt.
  */
-import type { Corruption, CorruptionLog } from '../observe/corruption_log.js';
+import type { Corruption } from '../observe/corruption_log.js';
 import { CORRUPTION_ERRNOS, corruptionOf } from '../observe/corruption_log.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -36,7 +36,7 @@ export class JobBackoff {
   private most = 0;
 
   constructor(private readonly what: string, private readonly log: Log,
-    private readonly corruption: CorruptionLog) {}
+    private readonly corrupt: (corruption: Corruption | null) => void) {}
 
   get isStalled(): boolean {
     return this.most >= STALLED_FAILURES;
@@ -61,7 +61,7 @@ export class JobBackoff {
     this.most = Math.max(this.most, count);
     if (count === 1) log[corruption === null ? 'warn' : 'debug'](`${what}: ${message}`);
     if (count === STALLED_FAILURES) log.error(`${what} is stalled, backing off: ${message}`);
-    if (count >= STALLED_FAILURES) this.corruption.note(corruption);
+    if (count >= STALLED_FAILURES) this.corrupt(corruption);
   }
 
   /** A job has succeeded, or there is none. */

@@ -331,7 +331,6 @@ void t.test("upstream's leader gets only what it knows, and a mount waits for it
   reconnect(site, 3);
   await site.clock.advance(60_000);
   t.equal(site.errors.filter((line) => /^3: .*total_data_blocks \d+ is more/.test(line)).length, 1);
-  t.match(stale.client.pending(), [{ kind: 'device', text: /total_data_blocks/ }]);
   const written = stale.kernel.writeFile(ROOT_INO, 'own', contents)
     .then(() => stale.client.trans.sync());
   await site.clock.advance(5000);
@@ -344,6 +343,43 @@ void t.test("upstream's leader gets only what it knows, and a mount waits for it
 
   stale.kernel.release(ino);
   for (const mount of [stale, second, leader]) await site.run(mount.unmount());
+  const { meta, data } = site.volume;
+  t.strictSame((await checkVolume(meta, data, SIM_CHECK)).findings, []);
+});
+
+void t.test('blocks past the end of a metadata device are not taken for corruption', async (t) => {
+  const site = await Site.make(1);
+  const leader = await site.mount(1, { isOld: true, options: 'meta_reuse=0' });
+  const stale = await site.mount(2);
+  site.rescan([1]);
+  site.rescan([2], ['data']);
+  t.match(await site.run(grow(leader)), /^grown .* 10\.0\.0\.2 /);
+
+  // Each merge uses up a list of free blocks.
+  const isRootInNewSpace = async (): Promise<boolean> => {
+    const { sb } = await site.run(readOfflineSuper(site.volume.meta));
+    return [sb.fsRoot, sb.logsRoot].some((root) => root.ref.blkno >= OLD[0]);
+  };
+  let dirs = 0;
+  while (dirs < 200 && !await isRootInNewSpace()) {
+    leader.client.member?.armTrigger('log_merge_force_finalize_ours', true);
+    await site.clock.advance(10);
+    await site.run(leader.kernel.mkdir(ROOT_INO, `dir${dirs++}`));
+    await site.run(leader.client.trans.sync());
+    await site.clock.advance(3000);
+  }
+  t.ok(await isRootInNewSpace());
+
+  await t.rejects(site.run(stale.kernel.lookup(ROOT_INO, 'dir0')));
+  await site.clock.advance(120_000);
+  t.strictSame([stale.broken, stale.client.corruption.blocks], [null, []]);
+
+  site.rescan([2]);
+  await site.clock.advance(3000);
+  t.not(await site.run(stale.kernel.lookup(ROOT_INO, `dir${dirs - 1}`)), null);
+  await site.run(stale.kernel.mkdir(ROOT_INO, 'own'));
+  for (const mount of [stale, leader]) await site.run(mount.unmount());
+  t.strictSame([leader.client.corruption.blocks, stale.client.corruption.blocks], [[], []]);
   const { meta, data } = site.volume;
   t.strictSame((await checkVolume(meta, data, SIM_CHECK)).findings, []);
 });
