@@ -11,7 +11,6 @@ import { policyChanges } from '../policy/changes.js';
 import type { Policy } from '../policy/policy.js';
 import { digestOf, nextRevision } from '../policy/revision.js';
 import type { Origin } from '../policy/revision_line.js';
-import { isStoredFrom } from '../policy/revision_line.js';
 import { STATE } from '../state/keys.js';
 import type { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
@@ -20,7 +19,7 @@ const SOURCES_MAX = 100;
 
 export async function isOutdated(ctx: Context, next: Policy, origin: Origin): Promise<boolean> {
   const present = digestOf(ctx.policy);
-  if (digestOf(next) === present || isStoredFrom(ctx.policyText, origin)) return false;
+  if (digestOf(next) === present) return false;
 
   const sources = await ctx.state.get(STATE.sources);
   const seen = sources?.files.find(([copy]) => copy === origin.copy)?.[1] ?? origin.base;

@@ -28,7 +28,8 @@ const SIZE = /(?:^limit|\.bytes|\.bytesPerSec)$/;
 const KEYS: Record<string, string> = {
   url: 's3', storageClass: 'class', 'encrypt.recipients': 'encrypt', 'encrypt.trusted': 'trust',
   'encrypt.identity': 'identity', 'verifyOnline.bytesPerSec': 'verify_online.rate',
-  'users.pinMs': 'users.pin_for', 'sse.type': 'sse',
+  'users.pinMs': 'users.pin_for', 'sse.type': 'sse', 'sse.key': 'sse_key', 'lock.periodMs': 'lock',
+  'lock.mode': 'lock_mode',
 };
 
 /** Null is an unlimited time. */

@@ -19,6 +19,7 @@ const COPY_BYTES = 6;
 const CHECK_CHARS = 4;
 const TOKEN = /(?<![\w-])([0-9a-f]{8})-([0-9a-f]{12})-([0-9a-f]{4})(?![\w-])/;
 const LABEL = /^\W*scoutfs-revision\s*:|#\W*scoutfs-revision/;
+const COMMENT = /(?:^\p{Cf}*|\s)#.*/u;
 
 /** The first lines of the policy.yaml that `setup` wrote before files had revisions. */
 const OLD_HEADER =
@@ -40,7 +41,7 @@ const plain = (line: string): string =>
 /** The token alone counts too, because the label may be the damaged part. */
 function isRevisionLine(line: string): boolean {
   const text = plain(line);
-  return LABEL.test(text) || TOKEN.test(/(?:^|\s)#.*/.exec(text)?.[0] ?? '');
+  return LABEL.test(text) || TOKEN.test(COMMENT.exec(text)?.[0] ?? '');
 }
 
 function originOf(line: string): Origin | null {
@@ -66,11 +67,6 @@ export function readOrigin(text: string, fileName: string): Origin | null {
   return found;
 }
 
-/** Earlier releases store the line with the policy, and so record the file that it came from. */
-export function isStoredFrom(storedText: string, { copy }: Origin): boolean {
-  return storedText.split('\n').some((line) => originOf(line)?.copy === copy);
-}
-
 export function hasOldHeader(text: string): boolean {
   return OLD_HEADER.test(text);
 }
@@ -79,7 +75,7 @@ export function hasOldHeader(text: string): boolean {
 export function withoutRevisionLine(text: string): string {
   return text.split('\n').flatMap((line) => {
     if (!isRevisionLine(line)) return [line];
-    const rest = line.replace(/(?:^|\s)#.*/, '');
+    const rest = line.replace(COMMENT, '');
     return rest.trim() === '' ? [] : [rest];
   }).join('\n');
 }

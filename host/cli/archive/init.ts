@@ -3,6 +3,7 @@
  */
 import { readPolicyFile } from '../../admin/archive/policy_file.js';
 import { initVolume } from '../../admin/operations/init.js';
+import { warnOfTargets } from '../../admin/setup/policy_change.js';
 import { startAgentUnit } from './agent_unit.js';
 import { hostOf } from './host.js';
 import { archiveCommand, openVolume } from './session.js';
@@ -16,6 +17,7 @@ export const initCommand = archiveCommand({
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
     const { archiveId: id, warnings } = await initVolume(hostOf(volume, io), file);
+    warnings.push(...await warnOfTargets(volume, file, [], io));
 
     const targets = file.policy.targets.map((target) => target.name);
     io.out(targets.length === 0 ? 'Stored the policy. It has no targets, so nothing is archived.'

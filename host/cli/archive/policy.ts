@@ -7,8 +7,9 @@ import { checkPolicyFile, readPolicyFile } from '../../admin/archive/policy_file
 import { keepChangeText } from '../../admin/operations/keep_text.js';
 import { changePolicy, outdatedText, printChanges, warnOfTargets }
   from '../../admin/setup/policy_change.js';
-import { Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText }
-  from '../../archiver.js';
+import {
+  Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText, withoutRevisionLine,
+} from '../../archiver.js';
 import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -90,7 +91,7 @@ export const policyCommand = archiveCommand({
       if (args.flag('dry-run')) return showDryRun(volume, stored, io);
       if (file !== null || confirm) return change(ctx, volume, file ?? stored, confirm, io);
       io.write(editableCopy(stored, io.env.random));
-      io.result({ text: ctx.policyText, policy: snakeCase(ctx.policy) });
+      io.result({ text: withoutRevisionLine(ctx.policyText), policy: snakeCase(ctx.policy) });
       return 0;
     });
   },
