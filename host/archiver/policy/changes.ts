@@ -6,6 +6,7 @@
  *   - stating a default is no change
  *   - globs are not compared, so a rule counts as reducing protection unless it clearly does not
  */
+import { timeText } from '../../env/clock.js';
 import { bytesText, printable } from '../../util/text.js';
 import { DEFAULT_DUMPS } from './dumps.js';
 import type { Policy, Rule, TargetSpec } from './policy.js';
@@ -71,7 +72,9 @@ function valueText(field: string, value: Setting): string {
   if (typeof value === 'boolean') return value ? 'on' : 'off';
   if (typeof value === 'string') return value === '' ? 'none' : value;
 
-  if (/\.(?:from|to)Ms$/.test(field)) return new Date(value).toISOString();
+  if (/\.(?:from|to)Ms$/.test(field)) {
+    return `${timeText({ sec: value / 1000, nsec: 0 })} UTC`;
+  }
   if (field.endsWith('Ms')) return durationText(value);
   if (FRACTION.test(field)) return `${Number((value * 100).toFixed(6))}%`;
   return SIZE.test(field) ? bytesText(value) : String(value);
