@@ -45,6 +45,12 @@ t.test('a join with a copy of a directory target', { skip }, async (t) => {
 
     # An outage of the target does not spoil the join file.
     mv /backup/{near,away}; setup; cmp $CONFIG/cluster.join join; mv /backup/{away,near}
+
+    # A later target reaches the join file, and a host that lacks its storage is not ready.
+    setup --target /backup/more; grep 'other host, mount .* --target near2=/backup/more' out
+    grep -v ' ' $CONFIG/cluster.join | base64 -d | grep -q /backup/more
+    mv /backup/{more,away}
+    setup --target near2=/backup/more; grep 'mount the same storage' out; grep 'status 1' out
     scoutfs umount /mnt/archive; : >/etc/fstab; sleep 2
 
     mv /backup/{near,original}; cp -a /backup/{original,near}

@@ -10,7 +10,7 @@ import { probeAccess } from '../reclaim/write_probe.js';
 import { MARKER_KEY, readMarker } from '../targets/marker.js';
 import { collect, failureOf } from '../targets/target.js';
 import type { TargetEffects } from './setup.js';
-import { OBJECT_PREFIXES, checkLockable, proveLocks, withTarget } from './setup.js';
+import { OBJECT_PREFIXES, checkLockable, firstKey, proveLocks, withTarget } from './setup.js';
 
 /** Reads only. @throws unless the target has this archive, and its objects can be read */
 export function testReading(effects: TargetEffects, spec: TargetSpec, archiveId: string):
@@ -23,13 +23,13 @@ Promise<void> {
 
     // A bucket's policy can treat each prefix differently.
     for (const prefix of OBJECT_PREFIXES) {
-      for await (const { key } of target.list(prefix)) {
-        // The object may be cold, or have expired since the listing.
-        await collect(target.get(key, { offset: 0, length: 1 }), 1).catch((e: unknown) => {
-          if (failureOf(e) !== 'cold' && failureOf(e) !== 'missing') throw e;
-        });
-        break;
-      }
+      const key = await firstKey(target, prefix);
+      if (key === null) continue;
+
+      // The object may be cold, or have expired since the listing.
+      await collect(target.get(key, { offset: 0, length: 1 }), 1).catch((e: unknown) => {
+        if (failureOf(e) !== 'cold' && failureOf(e) !== 'missing') throw e;
+      });
     }
   });
 }

@@ -148,6 +148,13 @@ function changedTargets(ctx: Context, next: Policy): TargetSpec[] {
     JSON.stringify(spec) !== JSON.stringify(ctx.targets.find(spec.name)?.spec));
 }
 
+export async function firstKey(target: Target, prefix: string): Promise<string | null> {
+  const listing = target.list(prefix)[Symbol.asyncIterator]();
+  const first = await listing.next();
+  await listing.return?.();
+  return first.done === true ? null : first.value.key;
+}
+
 /** A new owner would expire the owner records and dumps of an archive that has lost its marker. */
 async function checkNoRemains(target: Target): Promise<void> {
   for await (const { key } of target.list(PART_PREFIX)) {
@@ -174,9 +181,7 @@ export function archiveOn(effects: TargetEffects, spec: TargetSpec): Promise<str
 /** Whether a target has more than the files that a claim writes. */
 export function hasArchivedObjects(effects: TargetEffects, spec: TargetSpec): Promise<boolean> {
   return withTarget(effects, spec, async (target) => {
-    for (const prefix of OBJECT_PREFIXES) {
-      for await (const { key } of target.list(prefix)) if (key.startsWith(prefix)) return true;
-    }
+    for (const prefix of OBJECT_PREFIXES) if (await firstKey(target, prefix) !== null) return true;
     return false;
   });
 }
@@ -212,9 +217,7 @@ async function claim(effects: Effects, specs: readonly TargetSpec[], id: string)
       const warning = await writeMarker(target, id, readmeOf(formOf(spec)), formOf(spec));
       if (warning !== null) effects.log.warn(warning);
       // The catalogue needs listings, which a bucket's policy may forbid.
-      const listing = target.list('n/')[Symbol.asyncIterator]();
-      await listing.next();
-      await listing.return?.();
+      await firstKey(target, PART_PREFIX);
     });
   }
 }
