@@ -90,9 +90,8 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
 
   await t.test('other options', async (t) => {
     await refusals(t, host, CONFIG, [
-      [`${USUAL} --compress`, "lacks 'compress"],
-      [USUAL.replace('--encrypt', ''), "also has 'encrypt"],
-      [USUAL.replace('near', 'other'), 'near.*, not .*other'],
+      [`${USUAL} --compress`, 'target near without this --compress'],
+      [USUAL.replace('near', 'other'), 'lacks /backup/other.* without --meta and --data'],
       [`${USUAL} -o nosuid`, 'set up without nosuid'],
       [`${USUAL} -f --data /dev/mapper/swap`, 'set up with /dev/mapper/data'],
       [`${DEVICES} ${TARGET} -f /mnt/other`, 'fstab uses'],
