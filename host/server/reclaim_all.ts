@@ -40,6 +40,7 @@ export async function reclaimAll(env: Pick<Env, 'clock' | 'random'>, meta: Devic
   const s: ServerContext = {
     core, metaDevice: meta, dataDevice: data, commits, mounted, clock: env.clock, log: silentLog,
     counters, options: SERVER_OPTIONS, triggers: new Triggers(), reservedBlocks,
+    knowsGrowth: () => null,
     send: () => { throw errnoError('ENOTCONN'); },
   };
   const freeing = new FreeingWorker(s);

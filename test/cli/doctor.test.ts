@@ -221,6 +221,25 @@ t.test('findings for simulated host and cluster problems', async (t) => {
   }
 });
 
+t.test('a device that is smaller than its volume gets the commands for its rescan', async (t) => {
+  const multipath = {
+    [`${DISK}/dm/uuid`]: 'mpath-36001\n', [`${DISK}/dm/name`]: 'data\n',
+    [`${DISK}/slaves/sdzz`]: 'x', '/sys/block/sdzz/device/rescan': 'x',
+  };
+  for (const [host, commands] of [
+    [{ [`${DISK}/device/rescan`]: 'x' }, `: echo 1 > ${DISK}/device/rescan`],
+    [multipath, ': echo 1 > /sys/block/sdzz/device/rescan; multipathd resize map data'],
+    [{}, 'nvme ns-rescan'],
+  ] as const) {
+    const { dir, remove } = tempDir('doctor');
+    const volume = { fault: 'too small', shortDevice: '/dev/d' };
+    const bad = examine(factsOf(dir, { host, volume })).filter((f) => f.level !== 'ok');
+    remove();
+    t.match(JSON.stringify(bad), commands);
+    t.notMatch(JSON.stringify(bad), 'repair');
+  }
+});
+
 t.test('updatedb', async (t) => {
   const dir = t.testdir();
   for (const [config, walks] of [

@@ -169,7 +169,7 @@ void t.test('a refusal names each host and device that lacks the new size', asyn
     t.match(refusal, /; the data device is smaller than 64[^;]* on 10\.0\.0\.2 \(4[^,;]*; /);
     t.match(refusal, /rescan it there .*multipathd resize map.*losetup -c/);
   }
-  await t.rejects(site.run(second.client.client.resizeDevices(TOTALS)), { errno: 'EINVAL' },
+  await t.rejects(site.run(second.client.client.resizeDevices(TOTALS)), { code: 'EINVAL' },
     "upstream's command is checked too");
   t.strictSame(await site.totals(), OLD);
 
@@ -325,7 +325,7 @@ void t.test("upstream's leader gets only what it knows, and a mount waits for it
   await site.run(stale.kernel.open(ino));
   const readTail = (): Promise<Uint8Array> =>
     site.run(stale.kernel.read(ino, contents.length - 4096, 4096));
-  await t.rejects(readTail(), { errno: 'EIO' });
+  await t.rejects(readTail(), { message: /past the end of the data device/ });
 
   // Without its connection, it would be fenced during this time.
   reconnect(site, 3);
@@ -403,6 +403,6 @@ void t.test('a report of many mounts fits in a message, and counts the rest', (t
   t.ok(bytes.length <= PAYLOAD_BYTES_MAX);
   t.strictSame(decode(GrowthReportCodec, bytes), report);
   t.match(growthRefusal(TOTALS, report).message, /0\.0\.0\.34 .* 66 more mounts/);
-  t.throws(() => decode(GrowthReportCodec, bytes.subarray(0, 9)), { errno: 'EMSGSIZE' });
+  t.throws(() => decode(GrowthReportCodec, bytes.subarray(0, 9)), { message: /partial response/ });
   t.end();
 });
