@@ -56,8 +56,10 @@ t.test('an independent problem stays', async (t) => {
   t.strictSame(await shown(device), ['waits/long_wait:device', 'fencing/unfenced']);
 
   const feed = `${space(900)}feed_held rid ab addr 192.0.2.9 seq 7 secs_since 40.1\n`;
-  t.strictSame(await shown({ ...BLOCKED, space: feed }), ['fencing/unfenced', 'change feed/held'],
-    'of another host');
+  t.strictSame(await shown({ ...cluster('link up', 'link down', LOCK_WAIT), space: feed }),
+    ['fencing/unfenced', 'change feed/held'], 'of another host');
+  t.strictSame(await shown({ ...BLOCKED, space: feed }), ['fencing/unfenced'],
+    'unless that host only lacks a leader');
   t.strictSame(await shown({ ...BLOCKED, second: cluster('link up', 'link up', LOCK_WAIT) }),
     ['waits/long_wait:lock', 'fencing/unfenced'], 'of another volume');
   t.strictSame(await shown({ ...NOT_UPLOADED, ...down('t-2') }),

@@ -6,9 +6,9 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import type { ClusterNode } from '../lib/clustermounts.js';
+import type { ClusterNode, Host } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
-import { skipWithoutFuse } from '../lib/mounted.js';
+import { skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { NetHosts, skipWithoutNetns } from '../lib/netns.js';
 import { tempDir } from '../lib/shared.js';
 import { until } from '../lib/until.js';
@@ -32,6 +32,9 @@ async function findings(node: ClusterNode): Promise<string[]> {
   const { out } = await node.scoutfs('doctor', '-q', node.mnt);
   return out.split(/^(?=warning|trouble)/m).filter((text) => text !== '');
 }
+
+const problemsEnd = (node: ClusterNode): Promise<void> => until(async () =>
+  !(await findings(node)).some((text) => text.startsWith('trouble')), 'doctor finds no problem');
 
 void t.test('a dead fence device and a dead host', { skip, timeout: 400_000 }, async (t) => {
   const { dir, remove } = tempDir('confirm-off');
@@ -105,5 +108,42 @@ void t.test('a dead fence device and a dead host', { skip, timeout: 400_000 }, a
   t.match(await fenced(one, '--confirm-off', addr, '--yes'), { status: 0, out: /are fenced\.\n$/ });
   t.equal(await fs.promises.readFile(two.p('file'), 'utf8'), 'text', 'the cluster continues');
   t.match(await fenced(two, '--confirm-off', addr, '--yes'), { status: 0, out: /nothing was changed/ });
-  t.notMatch((await findings(one)).join(''), /^trouble/m);
+  await t.resolves(problemsEnd(one));
 });
+
+void t.test('a host without a slot that has rebooted and joined again',
+  { skip: skipUnlessNightly() || skip, timeout: 400_000 }, async (t) => {
+    const { dir, remove } = tempDir('confirm-off');
+    const net = new NetHosts(dir, 2);
+    const [here, there] = net.hosts as [Host, Host];
+    const cluster = await ClusterMounts.start('confirm-off-client',
+      { members: 1, clients: 2, hosts: [here, there, there] });
+    t.teardown(async () => {
+      await cluster.end();
+      net.end();
+      remove();
+    });
+
+    const [member, old, current] = cluster.nodes as [ClusterNode, ClusterNode, ClusterNode];
+    const [oldRid, currentRid] = [old.rid, current.rid];
+    const config = writeConfig(dir, [here.addr, there.addr]);
+    fs.writeFileSync(join(dir, `dark.${there.addr}`), '');
+    const daemon = member.start(['fenced', '-c', config]);
+    t.teardown(() => { daemon.child.kill('SIGKILL'); });
+
+    fs.writeFileSync(old.p('file'), 'text', { flush: true });
+    await old.kill();
+    await until(() => daemon.err.includes('error: rid'), 'fencing has failed');
+    t.match((await findings(member)).filter((text) => text.startsWith('trouble')),
+      [`scoutfs fenced --confirm-off ${there.addr}\n`]);
+
+    const confirm = (...args: string[]) =>
+      member.scoutfs('fenced', '-c', config, '--confirm-off', there.addr, '--yes', ...args);
+    t.match(await confirm(), { status: 1, err: `mount ${currentRid} ` });
+
+    const forced = await confirm('--force');
+    t.match(forced, { status: 0, out: `confirmed the request for mount ${oldRid}` });
+    t.notMatch(forced.out, new RegExp(`${currentRid}.* count as fenced`));
+    t.equal(await fs.promises.readFile(current.p('file'), 'utf8'), 'text', 'the live mount stays');
+    await t.resolves(problemsEnd(member));
+  });

@@ -151,6 +151,12 @@ const backlog: Check = {
   }),
 };
 
+/** Without a working leader no mount commits, so healthy ones hold back the feed too. */
+function canCommit({ clusters }: Facts, { mount }: MountFacts): boolean {
+  return !clusters.flatMap((c) => c.waiting).some(({ ident, kind }) =>
+    ident === mount.ident && ['server', 'recovery', 'request'].includes(kind));
+}
+
 const feed: Check = {
   name: 'change feed',
   okText: (f) => reporters(f).length > 0 ? 'no mount is holding it back' : '',
@@ -163,7 +169,7 @@ const feed: Check = {
       here === undefined ? '' : ` (${here})`} has held back the change feed for ${secs} s: ` +
       `watch and walk-inodes list nothing from seq ${line.get('seq') ?? ''} on`,
     'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced'),
-    parties: [here ?? hostOf(line.get('addr') ?? '')] }];
+    parties: canCommit(f, m) ? [here ?? hostOf(line.get('addr') ?? '')] : [] }];
   })),
 };
 
