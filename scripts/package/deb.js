@@ -62,7 +62,7 @@ ${DESCRIPTION.map((line) => ` ${line}\n`).join('')}`);
     preinst: { upgrade: SCRIPTS.beforeUpgrade }, postinst: { configure: SCRIPTS.afterInstall },
     prerm: { remove: SCRIPTS.beforeRemoval },
     postrm: { remove: SCRIPTS.afterRemoval, upgrade: SCRIPTS.afterReplacement,
-      purge: `rm -rf ${LOG_DIR}` },
+      purge: `rm -rf ${LOG_DIR}\n${SCRIPTS.afterPurge}` },
   })) {
     const cases = Object.entries(actions).map(([action, code]) => `${action})\n${code}\n;;\n`);
     write(join(control, name), `#!/bin/sh\nset -e\ncase "$1" in\n${cases.join('')}esac\n`, 0o755);

@@ -34,6 +34,42 @@ while read -r dir; do
   env echo "scoutfs: to finish the upgrade, run: scoutfs restart $dir"
 done`;
 
+/** Regular expressions for the lines of fstab: of any volume, and of one that `setup` has made. */
+const VOLUME_LINE = String.raw`^\s*[^#[:space:]]\S*\s+\S+\s+(fuse\.)?scoutfs\s+`;
+const SETUP_LINE = String.raw`${VOLUME_LINE}\S*cluster_key=\/etc\/scoutfs\/`;
+const SETUP_DIRS = String.raw`sed -En '/${SETUP_LINE}/ s/^\s*\S+\s+(\S+).*/\1/p' /etc/fstab`;
+/** An installation from npm, or upstream's module, can still mount the volumes. */
+const HAS_OTHER_DRIVER = '[ -e /sbin/mount.scoutfs ] || modinfo scoutfs >/dev/null 2>&1';
+
+const ADVISE_REMOVE = `if ${MOUNTS} >/dev/null; then
+  ${SETUP_DIRS} 2>/dev/null | while read -r dir; do
+    env echo "scoutfs: to undo the setup too, run first: scoutfs setup --remove $dir" >&2
+  done
+fi`;
+/** Without its helper the mount fails, and without nofail so does the boot. */
+const KEEP_BOOTABLE = String.raw`if ${HAS_OTHER_DRIVER}; then :
+elif grep -qsE '${VOLUME_LINE}' /etc/fstab; then
+  sed -Ei --follow-symlinks '/[[:space:],]nofail\b/! s/${VOLUME_LINE}\S+/&,nofail/' /etc/fstab || :
+  echo "scoutfs: /etc/fstab still has volumes, with nofail. To undo their setup, install the" \
+    "package again, and run: scoutfs setup --remove MOUNT-POINT" >&2
+fi`;
+/** The program is gone by now, so this is the part of its removal that needs no checks. */
+const DISABLE_SETUP = String.raw`if ${HAS_OTHER_DRIVER}; then :
+else
+  if grep -qsE '${SETUP_LINE}' /etc/fstab; then
+    ${SETUP_DIRS} | sed 's/\\/\\0/g' | while read -r dir; do
+      dir=$(printf %b "$dir"); mountpoint -q "$dir" || chattr -i "$dir" 2>/dev/null || :
+    done
+    sed -Ei --follow-symlinks '/${SETUP_LINE}/ s/^\s*/#/' /etc/fstab || :
+    echo "scoutfs: the volumes are now comments in /etc/fstab. Their devices and archives, the" \
+      "keys in /etc/scoutfs and the dumps in /var/lib/scoutfs are kept." >&2
+  fi
+  for dir in /etc/systemd/system/scoutfs-*.d; do
+    rm -f "$dir/10-setup.conf"; rmdir "$dir" 2>/dev/null || :
+  done
+fi`;
+const RELOAD = '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true';
+
 /** Shell code for both package managers. */
 export const SCRIPTS = {
   /** A daemon that runs from the package's own files would load another version's threads. */
@@ -47,7 +83,8 @@ if [ -d /run/systemd/system ]; then
   ! ${MOUNTS} >/dev/null || /usr/bin/scoutfs supervise --prepare-shutdown || true
 fi
 ${PRINT_RESTARTS}`,
-  beforeRemoval: `${REFUSE_IF_MOUNTED}
+  beforeRemoval: `${ADVISE_REMOVE}
+${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl disable --now scoutfs-doctor.timer || true
@@ -62,5 +99,8 @@ fi
 rm -rf ${INSTALLATIONS}`,
   /** The replaced package runs this. It cleans up after a downgrade to 0.4.0 or earlier. */
   afterReplacement: `${USES_INSTALLATIONS} || rm -rf ${INSTALLATIONS}`,
-  afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
+  afterRemoval: `${KEEP_BOOTABLE}
+${RELOAD}`,
+  afterPurge: `${DISABLE_SETUP}
+${RELOAD}`,
 };

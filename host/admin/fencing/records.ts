@@ -78,9 +78,14 @@ Promise<{ sb: SuperBlock; clients: MountedClient[] }> {
   }
 }
 
-/** Reads the metadata device, because only the leader lists these mounts in a control file. */
-export async function addrsWithoutSlot(env: Env, meta: string): Promise<number[]> {
+/** Reads the metadata device, because only the leader lists all mounts in a control file. */
+export async function mountedClients(env: Env, meta: string): Promise<MountedClient[]> {
   const { clients } = await withDevice(env, forReading(meta), (device) => readClients(env, device));
+  return clients;
+}
+
+export async function addrsWithoutSlot(env: Env, meta: string): Promise<number[]> {
+  const clients = await mountedClients(env, meta);
   return [...new Set(clients.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
 }
 

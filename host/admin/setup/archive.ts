@@ -10,7 +10,7 @@
  *   - a stored policy is not changed here (see site_change.ts), and an archive is never taken over
  */
 import * as fs from 'node:fs';
-import { basename, dirname, resolve } from 'node:path';
+import { dirname, resolve } from 'node:path';
 import type { Policy, PolicyFile, TargetEffects } from '../../archiver.js';
 import {
   Context, archiveOn, editableCopy, hasArchivedObjects, openMountedVolume, openTarget,
@@ -31,7 +31,8 @@ import type { Kit } from '../kit/kit_format.js';
 import { initVolume } from '../operations/init.js';
 import { planRebuild, readGivenKit } from './from_kit.js';
 import type { Setup, Step } from './plan.js';
-import { checkOutside, conflict, futurePath, isInside, policyPathOf, refuse } from './plan.js';
+import { checkOutside, conflict, defaultKitPathOf, futurePath, isInside, policyPathOf, refuse }
+  from './plan.js';
 import type { WantedPolicy } from './policy.js';
 import { differenceFromWanted, generatePolicy, identityPathOf, withOptionAdvice }
   from './policy.js';
@@ -73,7 +74,7 @@ export async function checkLocations(s: Setup, v: VolumePlan, policy: Policy,
 }
 
 export function kitPathOf(s: Setup): string {
-  return resolve(s.args.value('kit') ?? `/root/scoutfs-${basename(s.configDir)}.kit`);
+  return resolve(s.args.value('kit') ?? defaultKitPathOf(s));
 }
 
 /** The file at the kit's path. @throws unless it is a kit that this archive may use */

@@ -60,7 +60,7 @@ export function lacksQuorum(members: readonly MemberState[], ownNr: number | nul
 }
 
 /** @throws if anything but the archive agent would prevent an unmount */
-export function checkNotBusy({ dir }: Setup): void {
+export function checkNotBusy({ dir }: Setup, action = 'changing the members'): void {
   const connection = mountAt(dir)?.connection;
   if (connection == null) return;
 
@@ -73,17 +73,20 @@ export function checkNotBusy({ dir }: Setup): void {
     ...mountsInside(connection.minor).map((place) => `a file system is mounted on ${place}`),
   ];
   if (uses.length === 0) return;
-  refuse(`changing the members needs an unmount, but ${dir} is in use: ${listed(uses)}; end that `
+  refuse(`${action} needs an unmount, but ${dir} is in use: ${listed(uses)}; end that `
     + 'use, and run the command again');
 }
 
-async function unmount(s: Setup): Promise<void> {
+export async function unmount(s: Setup): Promise<void> {
   const unit = mountUnitOf(s.dir);
   const daemons = listMounts().filter((m) => m.alive && m.mountPoint === s.dir);
 
   // Stopping the unit of a mounted volume would also stop the services that require it.
   if (mountOn(s.dir) !== null) await s.host.unmount(s.dir);
-  else if (await unitProperty(unit, 'LoadState') === 'loaded') await unitCommand('stop', unit);
+  else if (s.hasSystemd && await unitProperty(unit, 'LoadState') === 'loaded') {
+    await unitCommand('stop', unit);
+  }
+  if (!s.hasSystemd) return;
 
   // A daemon that has waited for a quorum outlives the stop of its unit. And until systemd has
   // noticed an unmount, it would ignore a start of the unit.

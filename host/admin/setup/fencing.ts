@@ -25,7 +25,8 @@ import type { Setup, Step } from './plan.js';
 import { readGivenSecret, refuse, waitUntil } from './plan.js';
 import { unitCommand } from './services.js';
 
-const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
+export const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
+export const TABLE_SETTING = `SCOUTFS_FENCED_AGENTS=${TABLE_PATH}`;
 const UNIT = 'scoutfs-fenced.service';
 const START_WAIT_MS = 60_000;
 /** The agents of platforms that can save a guest's memory, by the word after `fence_`. */
@@ -138,7 +139,7 @@ async function checkSourcesListed(members: readonly number[], hosts: readonly nu
 function nameTableInConfig(): void {
   const path = FENCED_CONFIG_DEFAULT;
   const kept = fs.existsSync(path) ? `${decodeSavedText(fs.readFileSync(path)).trimEnd()}\n` : '';
-  replaceFile(path, `${kept}SCOUTFS_FENCED_AGENTS=${TABLE_PATH}\n`, { withParents: true });
+  replaceFile(path, `${kept}${TABLE_SETTING}\n`, { withParents: true });
 }
 
 /** A failed test stops a change of the cluster, but not the repair of a configured host. */

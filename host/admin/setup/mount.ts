@@ -110,7 +110,7 @@ function addToFstab(s: Setup, line: string): void {
 }
 
 /** Atomically, because a host with half an fstab does not boot. */
-function replaceFstab(text: string): void {
+export function replaceFstab(text: string): void {
   const path = fs.realpathSync(FSTAB);
   replaceFile(path, encodePath(text), { mode: fs.statSync(path).mode });
 }

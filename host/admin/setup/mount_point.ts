@@ -8,7 +8,8 @@
 import * as fs from 'node:fs';
 import { basename, dirname } from 'node:path';
 import { cloneDetached } from '../../env/os/detached_mount.js';
-import { FS_IMMUTABLE_FL, addInodeFlag, hasInodeFlag } from '../../env/os/inode_flags.js';
+import { FS_IMMUTABLE_FL, addInodeFlag, clearInodeFlag, hasInodeFlag }
+  from '../../env/os/inode_flags.js';
 import { mountOn, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { namesSafe } from '../../env/os/proc.js';
@@ -70,6 +71,29 @@ async function protect(s: Site): Promise<void> {
     s.warn(`cannot make ${s.dir} immutable (${strerror(asScoutfsError(e).errno)}), so programs can `
       + 'write there while the volume is unmounted: use a mount point on ext4, XFS or Btrfs');
   });
+}
+
+/** Children go first, so that no entry can turn into a symlink. */
+async function unprotectTree(path: string): Promise<void> {
+  if (mountOn(path) !== null || !await hasInodeFlag(path, FS_IMMUTABLE_FL)) return;
+
+  for (const name of fs.readdirSync(encodePath(path), 'buffer')) {
+    const child = `${path}/${decodePath(name)}`;
+    if (fs.lstatSync(encodePath(child)).isDirectory()) await unprotectTree(child);
+  }
+  await clearInodeFlag(path, FS_IMMUTABLE_FL);
+}
+
+/** For an unmounted volume. Without the directory, writes to its path continue to fail. */
+export async function releaseMountPoint(s: Site): Promise<void> {
+  await unprotectTree(s.dir);
+
+  try {
+    fs.rmdirSync(s.dir);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    if (errno !== 'ENOENT') s.warn(`the directory ${s.dir} was kept: ${strerror(errno)}`);
+  }
 }
 
 export async function planMountPoint(s: Site): Promise<Step> {

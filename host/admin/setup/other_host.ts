@@ -9,6 +9,7 @@ import { FSTAB, optionOf } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
+import { shellWord } from '../../util/text.js';
 import type { Setup, Step } from './plan.js';
 import { conflict, refuse } from './plan.js';
 import type { VolumePlan } from './volume.js';
@@ -31,8 +32,8 @@ function checkOwnSlot({ dir }: Setup, v: VolumePlan, entry: FstabEntry): void {
   if (optionOf(entry, 'quorum_slot_nr') === slot) return;
 
   refuse(`${v.meta} has the volume of a single host, and ${dir} in ${FSTAB} lacks its quorum slot: `
-    + 'give --members on that host to make a cluster again, or see "Undo" in reference/setup.md '
-    + `of the manual; if this is that host, set quorum_slot_nr=${slot} in ${FSTAB}`);
+    + 'give --members on that host to make a cluster again, or run "scoutfs setup --remove '
+    + `${shellWord(dir)}"; if this is that host, set quorum_slot_nr=${slot} in ${FSTAB}`);
 }
 
 /** For a volume that is not mounted here. The probe writes to the devices, so it is a step. */

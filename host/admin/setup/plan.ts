@@ -76,6 +76,9 @@ export function configDirOf(dir: string): string {
 export const policyPathOf = (s: Pick<Setup, 'configDir'>): string =>
   join(s.configDir, 'policy.yaml');
 
+export const defaultKitPathOf = ({ configDir }: Setup): string =>
+  `/root/scoutfs-${basename(configDir)}.kit`;
+
 /** The problems of a volume's rebuild. Every run reports them while this file exists. */
 export const rebuildLogOf = ({ configDir }: Setup, fsid: bigint): string =>
   join(configDir, `rebuild-${fsid.toString(16)}.log`);

@@ -1,7 +1,7 @@
 /**
  * Keeps updatedb, the nightly indexer of locate(1), from walking volumes. Source: updatedb.conf(5).
  *
- * Invariant: only an existing PRUNEFS list is extended, and the rest of its file is unchanged.
+ * Invariant: only an existing PRUNEFS list is edited, and the rest of its file is unchanged.
  */
 import * as fs from 'node:fs';
 import { readSafe } from '../../env/os/proc.js';
@@ -12,19 +12,24 @@ import { PRUNED_TYPES, UPDATEDB_CONFIG, prunedTypes, settingPattern } from
 import type { Setup, Step } from './plan.js';
 
 const PRUNEFS = settingPattern('PRUNEFS');
+/** As `planUpdatedb` appends them. The list may have had the first one, for upstream's module. */
+const APPENDED = /( scoutfs)? fuse\.scoutfs fuseblk\.scoutfs(?=[ "])/;
 
 function missingTypes(config: string): string[] {
   return PRUNED_TYPES.filter((type) => !prunedTypes(config).includes(type));
 }
 
-function extendList(): void {
-  const path = fs.realpathSync(UPDATEDB_CONFIG);
-  // Latin-1 preserves the bytes of any encoding.
-  const config = fs.readFileSync(path, 'latin1');
-  const extended = config.replace(PRUNEFS,
-    (setting) => `${[setting.slice(0, -1), ...missingTypes(config)].join(' ')}"`);
+/** @param advice what to do if the file cannot be written */
+function editList(s: Setup, advice: string, edit: (setting: string) => string): void {
+  try {
+    const path = fs.realpathSync(UPDATEDB_CONFIG);
+    // Latin-1 preserves the bytes of any encoding.
+    const edited = fs.readFileSync(path, 'latin1').replace(PRUNEFS, edit);
 
-  replaceFile(path, Buffer.from(extended, 'latin1'), { mode: fs.statSync(path).mode });
+    replaceFile(path, Buffer.from(edited, 'latin1'), { mode: fs.statSync(path).mode });
+  } catch (e) {
+    s.warn(`${UPDATEDB_CONFIG} was not changed: ${asScoutfsError(e).message}; ${advice}`);
+  }
 }
 
 export function planUpdatedb(s: Setup): Step[] {
@@ -32,13 +37,18 @@ export function planUpdatedb(s: Setup): Step[] {
   if (!PRUNEFS.test(config)) return [];
 
   const run = (): void => {
-    try {
-      extendList();
-    } catch (e) {
-      s.warn(`${UPDATEDB_CONFIG} was not changed: ${asScoutfsError(e).message}; add "${
-        PRUNED_TYPES.join(' ')}" to its PRUNEFS`);
-    }
+    editList(s, `add "${PRUNED_TYPES.join(' ')}" to its PRUNEFS`,
+      (setting) => `${[setting.slice(0, -1), ...missingTypes(setting)].join(' ')}"`);
   };
   return [{ name: 'updatedb', text: `Exclude scoutfs from updatedb in ${UPDATEDB_CONFIG}`,
     isDone: missingTypes(config).length === 0, run }];
+}
+
+export function planUpdatedbRemoval(s: Setup): Step[] {
+  if (!APPENDED.test(PRUNEFS.exec(readSafe(UPDATEDB_CONFIG))?.[0] ?? '')) return [];
+
+  const run = (): void => {
+    editList(s, 'remove scoutfs from its PRUNEFS', (setting) => setting.replace(APPENDED, ''));
+  };
+  return [{ name: 'updatedb', text: `Remove scoutfs from ${UPDATEDB_CONFIG}`, isDone: false, run }];
 }

@@ -131,7 +131,7 @@ export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
     checkOutside(s, 'the device', path);
     if (listed !== undefined && !isSameDevice(listed[kind], path)) {
       refuse(`${s.dir} is set up with ${listed[kind]}, not ${path}: choose another mount point, or `
-        + 'remove its line from /etc/fstab');
+        + `run "scoutfs setup --remove ${shellWord(s.dir)}" first`);
     }
     if (listed === undefined) checkNoOtherUse(s, path, fstab);
   }

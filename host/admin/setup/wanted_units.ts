@@ -10,14 +10,15 @@ import { unitNameOf, unitStates } from '../../env/os/systemd.js';
 import { SHUTDOWN_UNIT, agentUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
 
 export const DOCTOR_SERVICE = 'scoutfs-doctor.service';
-const FENCE_SERVICE = 'scoutfs-fenced.service';
+export const FENCE_SERVICE = 'scoutfs-fenced.service';
+export const UNIT_DIR = '/etc/systemd/system';
 /** The exit status of `dump-metadata` if only an upload has failed. */
 export const NOT_UPLOADED_STATUS = 3;
 
 export const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(meta)}`;
 
 /** `systemctl edit` writes override.conf, which sorts later and so takes precedence. */
-export const dropInOf = (unit: string): string => `/etc/systemd/system/${unit}.d/10-setup.conf`;
+export const dropInOf = (unit: string): string => `${UNIT_DIR}/${unit}.d/10-setup.conf`;
 
 /** As in `setup --json`. */
 type StepName =

@@ -26,6 +26,7 @@ import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { checkHost } from '../mounting/mount_volume.js';
 import { confirm } from '../questions.js';
+import { removeSetup, setLeftoversAside } from '../setup_removal.js';
 import { checkPrintable, newSetup } from '../setup_session.js';
 
 const FAILED_STATUS = 1;
@@ -41,6 +42,8 @@ const EXCLUSIVE = [['target', 'policy', 'from-kit', 'join'], ['kit', 'from-kit',
 /** Each option, with those that need it. */
 const NEEDED = [['target', TARGET_OPTIONS], ['s3-keys', ['profile']], ['from-kit', ['drill']]] as
   const;
+
+const REMOVE_OPTIONS = ['remove', 'dry-run', 'yes', 'force'];
 
 interface Outcome {
   status: number;
@@ -80,12 +83,14 @@ const OPTIONS: readonly OptionSpec[] = [
   { long: 'drill', description: 'With --from-kit: make a trial, which never writes to a target' },
   { long: 'notify', value: 'PROGRAM',
     description: 'Run PROGRAM, with a message on standard input, when a problem appears or ends' },
+  { long: 'remove',
+    description: 'Undo the setup of this host; the volume, archive, dumps and keys are kept' },
   { short: 'o', long: 'options', value: 'OPTIONS', description: 'Additional mount options' },
   { short: 'n', long: 'dry-run', description: 'Print the plan, and change nothing' },
   { short: 'y', long: 'yes', description: 'Do not ask for confirmation on a terminal' },
   { short: 'f', long: 'force',
     description: 'Format devices that contain data, other than a scoutfs volume; with --join, ' +
-      'accept unreachable targets and a stopped cluster' },
+      'accept unreachable targets and a stopped cluster; with --remove, ignore crashed hosts' },
 ];
 
 function checkUsage(args: Args): void {
@@ -93,6 +98,11 @@ function checkUsage(args: Args): void {
   if (!hasDir && !args.flag('join')) throw new UsageError('must provide the MOUNT-POINT argument');
   checkPrintable(args, hasDir ? ['MOUNT-POINT'] : [], OPTIONS);
   givenMembers(args);
+
+  const extra = OPTIONS.find(({ long }) => args.flag(long) && !REMOVE_OPTIONS.includes(long));
+  if (args.flag('remove') && extra !== undefined) {
+    throw new UsageError(`--remove and --${extra.long} exclude each other`);
+  }
 
   for (const group of EXCLUSIVE) {
     const [one, other] = group.filter((name) => args.flag(name));
@@ -166,6 +176,9 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
       + `given it up, delete ${journalPathOf(s)}`);
   }
 
+  if (args.flag('remove')) return removeSetup(s, io, warnings);
+  if (!await setLeftoversAside(s, io, warnings)) return 0;
+
   const plan = await planHost(s, join);
   const { steps, volume } = plan;
   const omitted = omittedServices(s, volume);
@@ -210,7 +223,8 @@ export function setupCommand(commands: () => readonly CommandSpec[]): CommandSpe
     description: 'Set up a host or a cluster: volume, mount, archive, dumps and recovery kit',
     options: OPTIONS,
     abbreviations:
-      { j: 'json', m: 'meta', me: 'meta', n: 'no-sync-log', no: 'no-sync-log', p: 'policy' },
+      { j: 'json', m: 'meta', me: 'meta', n: 'no-sync-log', no: 'no-sync-log', p: 'policy',
+        r: 'region', re: 'region' },
     examples: [
       ['Set up a volume on image files that archives to a directory',
         'scoutfs setup --images /srv/scoutfs --target /backup/near /mnt/archive'],
@@ -221,6 +235,7 @@ export function setupCommand(commands: () => readonly CommandSpec[]): CommandSpe
       ['Add each other host', 'scoutfs setup --join cluster.join'],
       ['Add a target', 'scoutfs setup --target second=/backup/second /mnt/archive'],
       ['Rotate the S3 keys', 'scoutfs setup --s3-keys new.keys /mnt/archive'],
+      ['Undo the setup of this host', 'scoutfs setup --remove /mnt/archive'],
       ['Mount a trial copy of an archive (after a disaster, use scoutfs recover)',
         'scoutfs setup --from-kit archive.kit --drill --images /srv/scoutfs /mnt/trial'],
     ],

@@ -33,3 +33,7 @@ export async function hasInodeFlag(path: string, flag: number): Promise<boolean>
 export async function addInodeFlag(path: string, flag: number): Promise<void> {
   await flagsCall(path, FS_IOC_SETFLAGS, await flagsCall(path, FS_IOC_GETFLAGS) | flag);
 }
+
+export async function clearInodeFlag(path: string, flag: number): Promise<void> {
+  await flagsCall(path, FS_IOC_SETFLAGS, await flagsCall(path, FS_IOC_GETFLAGS) & ~flag);
+}

@@ -1,0 +1,219 @@
+/**
+ * The plan of `scoutfs setup --remove`, which undoes this host's setup of one volume.
+ *
+ *   unmount -> services -> fstab -> mount point -> what the last volume leaves -> keys
+ *
+ * Invariants
+ *   - everything that can be refused is refused before the unmount, which is the first change
+ *   - no device, target, dump, key or kit is deleted
+ *   - a step removes the evidence for another only after that one, so any run can be repeated
+ *   - what volumes share stays until the host's last one is removed
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import { mountOn } from '../../env/os/mount_table.js';
+import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { namesSafe, readSafe } from '../../env/os/proc.js';
+import { realSystem } from '../../env/os/system_files.js';
+import { systemctl } from '../../env/os/systemd.js';
+import { createFile, removeFile } from '../../env/os/whole_file.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
+import { shellWord } from '../../util/text.js';
+import { HEALTH_DIR, readSetupRecord, removeSetupRecord, runRecordPath, setupRecordPath }
+  from '../health_records.js';
+import { forgetMount } from '../mount_records.js';
+import { mountUnitOf } from '../units.js';
+import { joinPathOf } from './members.js';
+import { keyPathOf, replaceFstab } from './mount.js';
+import { releaseMountPoint } from './mount_point.js';
+import type { Setup, Step } from './plan.js';
+import { policyPathOf, refuse } from './plan.js';
+import { checkMayLeave, retirementNote } from './remove/quorum.js';
+import { dumpStemsOf, hostUnitSteps, volumeUnitSteps } from './remove/units.js';
+import type { Volume } from './remove/volume.js';
+import {
+  checkResponsive, checkUnmounted, findVolume, hasMount, isCluster, unmountStep, warnOfUnarchived,
+} from './remove/volume.js';
+import { DUMP_DIR } from './services.js';
+import {
+  configSteps, keptPaths, kitSteps, otherConfiguration, otherVolumeDirs, removeIfEmpty,
+  stagingDirOf, stagingPath,
+} from './set_aside.js';
+import { planUpdatedbRemoval } from './updatedb.js';
+
+/** The files that setup can write before the policy. */
+const KEY_NAMES = ['archive.age', 's3.keys', 'ca.pem'];
+/** A package installs its units elsewhere. */
+const INSTALLED_UNIT = '/usr/local/lib/systemd/system/scoutfs-archive@.service';
+
+export interface Removal {
+  steps: Step[];
+  /** For the host after the steps. */
+  notes(): string[];
+}
+
+const fstabLines = (): string[] =>
+  (fs.existsSync(FSTAB) ? decodePath(fs.readFileSync(FSTAB)).split('\n') : []);
+
+/** A cancelled join and a package purge leave the line as a comment. */
+function entryOf(line: string, dir: string): FstabEntry | undefined {
+  return parseFstab(line.replace(/^#(?=\/)/, '')).find((e) => e.isScoutfs && e.dir === dir);
+}
+
+/** A boot would wait for such a mount, or put it on the bare directory. */
+function checkNoDependents({ dir }: Setup, others: readonly FstabEntry[]): void {
+  const isBelow = (path: string): boolean => `${path}/`.startsWith(`${dir}/`);
+  const dependent = others.find((e) => [e.source, e.dir, metaDeviceOf(e)].some(isBelow));
+  if (dependent === undefined) return;
+
+  refuse(`the line of ${dependent.dir} in ${FSTAB} needs ${dir}, so nothing was changed: unmount `
+    + 'that file system, and remove its line first');
+}
+
+function fstabStep(s: Setup, lines: readonly string[]): Step {
+  return { name: 'fstab', isDone: lines.length === 0,
+    text: [`Remove the line from ${FSTAB}, and keep it with the keys`, ...lines].join('\n'),
+    run: () => {
+      checkUnmounted(s);
+      createFile(stagingPath(s.configDir, 'fstab'), encodePath(`${lines.join('\n')}\n`));
+      replaceFstab(fstabLines().filter((line) => entryOf(line, s.dir) === undefined).join('\n'));
+    } };
+}
+
+/** Without the setup record, which goes last. A trial copy shares the record of the drills. */
+function recordPaths({ dir }: Setup, fsid: string, others: readonly string[]): string[] {
+  if (others.length === 0) {
+    return namesSafe(HEALTH_DIR).map((name) => join(HEALTH_DIR, name))
+      .filter((path) => path !== setupRecordPath(dir));
+  }
+
+  const archiveId = readSetupRecord(realSystem, dir)?.archiveId ?? '';
+  const rest = others.map((other) => readSetupRecord(realSystem, other));
+  const paths: string[] = [];
+  if (!rest.some((record) => record?.fsid === fsid)) {
+    paths.push(runRecordPath('dump', fsid), runRecordPath('scrub', fsid));
+  }
+  if (!rest.some((record) => record?.archiveId === archiveId)) {
+    paths.push(runRecordPath('drill', archiveId));
+  }
+  return paths;
+}
+
+function recordsStep(s: Setup, fsid: string, others: readonly string[]): Step {
+  const { dir } = s;
+  const reload = s.hasSystemd ? ', and reload systemd' : '';
+
+  return { name: 'health_records', isDone: false,
+    text: `Delete the records of doctor in ${HEALTH_DIR}${reload}`,
+    run: async () => {
+      if (s.hasSystemd) {
+        await systemctl('daemon-reload');
+        await systemctl('reset-failed', mountUnitOf(dir)).catch(() => undefined);
+      }
+      forgetMount(dir);
+
+      for (const path of recordPaths(s, fsid, others)) removeFile(path);
+      removeSetupRecord(dir);
+      removeIfEmpty(HEALTH_DIR);
+    } };
+}
+
+/** A kit installs its keys in the directory of the original mount point, set up or not. */
+function borrowedDirs(s: Setup): string[] {
+  const named = readSafe(policyPathOf(s)).match(/\/etc\/scoutfs\/[\w.-]+\/[\w.-]+/g) ?? [];
+  return [...new Set(named.map(dirname))].filter((dir) => dir !== s.configDir &&
+    namesSafe(dir).every((name) => KEY_NAMES.includes(name)));
+}
+
+function returnNote(s: Setup, volume: Volume, kept: string): string[] {
+  const { devices } = volume;
+  if (devices === null) return [];
+
+  const [meta, data, dir] = [devices.meta, devices.data, s.dir].map((path) => shellWord(path));
+  const ownJoinFile = joinPathOf({ configDir: kept });
+  const command = isCluster(volume)
+    ? `scoutfs setup --join ${fs.existsSync(ownJoinFile) ? ownJoinFile : 'FILE'}`
+    : `cp -rn ${kept}/. ${s.configDir} && scoutfs setup`;
+  return [`The volume on ${devices.meta} and ${devices.data} and its archive are kept. To use `
+    + `them here again${isCluster(volume) ? ' (with --force if no other host is running)' : ''}:`,
+  `  ${command} --meta ${meta} --data ${data} ${dir}`];
+}
+
+function closingNotes(s: Setup, volume: Volume, fsid: string | null, isLast: boolean): string[] {
+  const { dirs, kits } = keptPaths(s);
+  const { membership } = volume;
+  const kept = dirs.at(-1);
+  const hasDumps = namesSafe(DUMP_DIR).some((name) => fsid === null || name.startsWith(`${fsid}-`));
+
+  return [
+    ...[...dirs, ...kits].length === 0 ? [] : [`Kept: ${[...dirs, ...kits].join(', ')}. These can `
+      + 'have the only copies of secret keys, without which the archive cannot be read.'],
+    ...hasDumps ? [`Kept: the metadata dumps ${DUMP_DIR}/${fsid === null ? '' : `${fsid}-`}*`] : [],
+    ...kept === undefined ? [] : returnNote(s, volume, kept),
+    ...membership === null || volume.slots.length === 1 ? [] : [retirementNote(s, membership)],
+    ...isLast && fs.existsSync(INSTALLED_UNIT)
+      ? ['To remove the mount helpers and unit files too: scoutfs install-helpers --remove'] : [],
+  ];
+}
+
+function hasTraces(s: Setup): boolean {
+  // Its directory would be /etc/scoutfs itself.
+  if (s.dir === '/') return false;
+
+  const paths = [setupRecordPath(s.dir), stagingDirOf(s.configDir), policyPathOf(s), keyPathOf(s),
+    ...KEY_NAMES.map((name) => join(s.configDir, name))];
+  return paths.some(fs.existsSync) || dumpStemsOf(s.dir).length > 0;
+}
+
+/** @returns no steps if the mount point is not set up */
+export async function planRemoval(s: Setup): Promise<Removal> {
+  const { dir, configDir } = s;
+  const fstab = parseFstab(fstabLines().join('\n'));
+  const lines = fstabLines().filter((line) => entryOf(line, dir) !== undefined);
+  if (lines.length === 0 && !hasTraces(s)) return { steps: [], notes: () => [] };
+
+  const entry = fstab.find((e) => e.dir === dir && e.isScoutfs);
+  const otherLines = fstab.filter((e) => e.dir !== dir);
+  // The directory may serve another file system by now.
+  const isReused = entry === undefined && !hasMount(dir) &&
+    (mountOn(dir) !== null || fstab.some((e) => e.dir === dir));
+  if (!isReused && (entry !== undefined || hasMount(dir))) checkNoDependents(s, otherLines);
+  await checkResponsive(s);
+
+  // An interrupted run has moved the line to the keys.
+  const earlier = [...lines, ...readSafe(join(stagingDirOf(configDir), 'fstab')).split('\n')]
+    .map((line) => entryOf(line, dir)).find((e) => e !== undefined);
+  const volume = await findVolume(s, entry ?? (hasMount(dir) ? undefined : earlier));
+  const { devices, membership } = volume;
+  if (membership !== null && (entry !== undefined || hasMount(dir))) {
+    await checkMayLeave(s, membership);
+  }
+  if (devices !== null) await warnOfUnarchived(s);
+
+  const others = otherVolumeDirs(s);
+  const isLast = others.length === 0;
+  const used = [await otherConfiguration(s), devices?.meta, devices?.data].join('\n');
+  const fsid = volume.fsid ?? readSetupRecord(realSystem, dir)?.fsid ?? null;
+  const shared = isLast ? [...await hostUnitSteps(s), ...planUpdatedbRemoval(s)] : [];
+  const stagesFiles = lines.length > 0 || shared.some(({ name }) => name === 'fence_table');
+  const mountPoint: Step = { name: 'mount_point', isDone: !hasMount(dir) && !fs.existsSync(dir),
+    text: `Clear the immutable flag of the directory ${dir}, and remove it if it is empty`,
+    run: async () => {
+      checkUnmounted(s);
+      await releaseMountPoint(s);
+    } };
+
+  return { notes: () => closingNotes(s, volume, fsid, isLast), steps: [
+    unmountStep(s, volume),
+    ...await volumeUnitSteps(s, devices?.meta ?? null,
+      otherLines.filter((e) => e.isScoutfs).map(metaDeviceOf)),
+    fstabStep(s, lines),
+    ...isReused ? [] : [mountPoint],
+    ...shared,
+    recordsStep(s, fsid ?? '', others),
+    ...kitSteps(s),
+    ...borrowedDirs(s).flatMap((borrowed) => configSteps(s, borrowed, used)),
+    ...configSteps(s, configDir, used, stagesFiles),
+  ] };
+}

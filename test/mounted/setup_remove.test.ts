@@ -1,0 +1,97 @@
+/**
+ * `scoutfs setup --remove` on a host without systemd: it restores the host's files, and loses no
+ * key, file or quorum. failover/setup_remove.test.ts has the units and the package.
+ */
+import type { Test } from 'tap';
+import t from 'tap';
+import { repoDir } from '../lib/shared.js';
+import { passes, skip } from './setup_script.js';
+
+const PRELUDE = String.raw`
+rm -rf /etc/scoutfs /var/lib/scoutfs; rmdir $DIR; mkdir /etc/scoutfs
+echo 'PRUNEFS="NFS"' >/etc/updatedb.conf; echo '# mine' >/etc/fstab
+# The overlays' upper layers have every file that was written.
+files() {
+  find /root /mnt /.layers/{etc,usr,var} -xdev \( -type f -o -type l \) -exec sha256sum {} + | sort
+}
+secrets() { cat "$@" | grep -v '^#' | sort; }
+`;
+
+const host = (t: Test, script: string): void => { passes(t, PRELUDE + script); };
+
+t.test('the host is as before, and the volume comes back', { skip }, async (t) => {
+  host(t, String.raw`
+    files >before; setup 3 --encrypt $USUAL
+    seq 9999 >$DIR/old; scoutfs archive copy $DIR/old; scoutfs archive release $DIR/old
+    echo text >$DIR/new; files >installed; secrets $CONFIG/* $KIT >keys
+
+    setup 0 --remove -n $DIR; says '1 file is not archived yet'
+    exec 9<$DIR/new; setup 1 --remove $DIR 9<&-; says 'is in use'; exec 9<&-
+    files | diff installed -; mountpoint $DIR
+
+    # The run fails after the unmount, the line in fstab and the mount point.
+    mount --bind -o ro /root /root; setup 1 --remove $DIR; umount /root; absent $DIR
+    setup 0 --remove $DIR; grep '^  cp ' out >back; scoutfs install-helpers --remove >/dev/null
+    files | grep -vE '\.removed-|/dumps/|/var/log/' | diff before -
+    secrets $CONFIG.removed-*/{*.age,*.key,*.yaml} /root/*.removed-*.kit | diff keys -
+    ls /var/lib/scoutfs/dumps/*.dump
+    setup 0 --remove $DIR; says 'nothing to do'
+
+    fails bash back >out 2>&1; says "$DIR is mounted"; grep text $DIR/new
+    scoutfs archive stage $DIR/old; seq 9999 | cmp - $DIR/old`);
+});
+
+t.test('shared keys stay, and a new volume gets new ones', { skip }, async (t) => {
+  host(t, String.raw`
+    NEW="--meta /dev/newmeta --data /dev/newdata --target /backup/new --encrypt $DIR"
+    setup 3 --encrypt $USUAL; umount $DIR; cp $CONFIG/{archive.age,cluster.key} $KIT .
+    setup 1 $NEW; says "scoutfs setup --remove $DIR"
+
+    # As after a purge of the package.
+    sed -i 's|^/|#/|' /etc/fstab; files >purged
+    setup 0 -n $NEW; files | diff purged -
+    setup 3 $NEW; cmp *.kit /root/*.removed-*.kit
+    for key in archive.age cluster.key; do
+      cmp $key $CONFIG.removed-*/$key; fails cmp -s $key $CONFIG/$key
+    done
+
+    # An unmounted trial of this archive.
+    echo '/dev/x /mnt/trial scoutfs metadev_path=/dev/y' | tee trial >>/etc/fstab
+    mkdir /etc/scoutfs/mnt-trial; cp $CONFIG/policy.yaml /etc/scoutfs/mnt-trial
+    echo "$DIR/home /home none bind" >>/etc/fstab; setup 1 --remove $DIR; says 'line of /home'
+    sed -i '$d' /etc/fstab; setup 0 --remove $DIR
+    [ $(ls $CONFIG) = archive.age ]; grep fuse.scoutfs /etc/updatedb.conf; grep -f trial /etc/fstab
+    setup 0 --remove /mnt/trial; absent $CONFIG; ls $CONFIG.removed-*/archive.age | wc -l | grep 2`);
+});
+
+t.test('a package purge leaves a host that boots', { skip }, async (t) => {
+  const { SCRIPTS } = await import(`${repoDir}/scripts/package/metadata.js`) as
+    { SCRIPTS: Record<'afterRemoval' | 'afterPurge', string> };
+
+  host(t, String.raw`
+    purge() { echo ${btoa(`${SCRIPTS.afterRemoval}\n${SCRIPTS.afterPurge}`)} | base64 -d | sh -e; }
+    mkdir '/mnt/a 1'; chattr +i '/mnt/a 1'
+    printf '%s\n' '/d /mnt/a\0401 scoutfs cluster_key=/etc/scoutfs/k,nofail 0 0' \
+      '/e /mnt/b scoutfs ro 0 0' '/f /scoutfs ext4 ro 0 0' >/etc/fstab
+    sed '1s/^/#/; 2s/ro/&,nofail/' /etc/fstab >expected; cp /etc/fstab original
+
+    touch /sbin/mount.scoutfs; purge; diff original /etc/fstab
+    rm /sbin/mount.scoutfs; purge; diff expected /etc/fstab; rmdir '/mnt/a 1'`);
+});
+
+t.test('a member leaves only if the others keep their quorum', { skip }, async (t) => {
+  host(t, String.raw`
+    scoutfs mkfs -Q 0,10.0.0.1,12345 -Q 1,10.0.0.2,12345 -Q 2,10.0.0.3,12345 /dev/meta /dev/data
+    for n in 0 1 2; do
+      options=metadev_path=/dev/meta,quorum_slot_nr=$n; mkdir /mnt/$n
+      echo "/dev/data /mnt/$n scoutfs $options" >>/etc/fstab
+      scoutfs mount -o $options /dev/data /mnt/$n &
+    done; wait
+
+    setup 0 --remove /mnt/0; says '10.0.0.1 still counts'
+    setup 1 --remove --force /mnt/1; says 'without a quorum'
+    echo text >/mnt/1/file; grep text /mnt/2/file; grep /mnt/1 /etc/fstab
+
+    scoutfs umount /mnt/1 & scoutfs umount /mnt/2; wait $!
+    for n in 1 2; do setup 0 --remove /mnt/$n; done; [ "$(</etc/fstab)" = '# mine' ]`);
+});
