@@ -10,7 +10,7 @@
  *   - what volumes share stays until the host's last one is removed
  */
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { mountOn } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { namesSafe, readSafe } from '../../env/os/proc.js';
@@ -121,9 +121,22 @@ function recordsStep(s: Setup, fsid: string, others: readonly string[]): Step {
 
 /** A kit installs its keys in the directory of the original mount point, set up or not. */
 function borrowedDirs(s: Setup): string[] {
-  const named = readSafe(policyPathOf(s)).match(/\/etc\/scoutfs\/[\w.-]+\/[\w.-]+/g) ?? [];
-  return [...new Set(named.map(dirname))].filter((dir) => dir !== s.configDir &&
-    namesSafe(dir).every((name) => KEY_NAMES.includes(name)));
+  const named: string[] =
+    readSafe(policyPathOf(s)).match(/\/etc\/scoutfs\/[\w.-]+\/[\w.-]+/g) ?? [];
+  const dirs = named.filter((path) => KEY_NAMES.includes(basename(path))).map(dirname);
+
+  return [...new Set(dirs)].filter((dir) => dir !== s.configDir &&
+    namesSafe(dir).every((name) => named.includes(join(dir, name))));
+}
+
+function borrowedSteps(s: Setup, used: string): Step[] {
+  return borrowedDirs(s).flatMap((dir) => {
+    const steps = configSteps(s, dir, used);
+    if (steps.length > 0) {
+      s.notes.push(`To use the volume again, first copy its keys from ${dir}.removed-* to ${dir}.`);
+    }
+    return steps;
+  });
 }
 
 function returnNote(s: Setup, volume: Volume, kept: string): string[] {
@@ -213,7 +226,7 @@ export async function planRemoval(s: Setup): Promise<Removal> {
     ...shared,
     recordsStep(s, fsid ?? '', others),
     ...kitSteps(s),
-    ...borrowedDirs(s).flatMap((borrowed) => configSteps(s, borrowed, used)),
+    ...borrowedSteps(s, used),
     ...configSteps(s, configDir, used, stagesFiles),
   ] };
 }
