@@ -78,7 +78,7 @@ t.test('a new volume after a purge', { skip }, async (t) => {
   t.match(await host.run(`dpkg -i scoutfs_*.deb; truncate -s 64G /dev/mapper/new-{meta,data}
     ${SETUP.replaceAll('scoutfs-', 'new-').replace('near', 'new')}`), `${DIR} is ready`);
   t.equal(await host.run(`cd /etc/scoutfs; cmp ~/old mnt-archive.removed-*/archive.age
-    cmp -s ~/old mnt-archive/archive.age || echo differs`), 'differs');
+    cmp -s ~/old mnt-archive/archive.age || echo differs`), 'differs\n');
 });
 
 t.test('a host that 0.5.0 has set up', { skip: skip || skipWithoutCommit(RELEASE_0_5_0) },
