@@ -106,13 +106,13 @@ t.test('a recovery with a lost target', { skip }, async (t) => {
     scoutfs umount $DIR; rm -r /backup/lost $CONFIG; : >/etc/fstab
     DIR=/mnt/other POLICY=/etc/scoutfs/mnt-other/policy.yaml
     setup 4 --from-kit $KIT --meta /dev/newmeta --data /dev/newdata $DIR
-    says "archive takeover -p $DIR"; says "near2 is lost.* $POLICY"
-    grep "^#.* -p $DIR $POLICY" $POLICY
+    says "archive takeover -p $DIR"; says "near2 is lost.* > FILE"
+    grep '^# scoutfs-revision:' $POLICY
     sed '/^|   near2:/,+1d; s/^sha256:.*/sha256: edited/' $KIT >edited
     setup 4 --from-kit edited $DIR; says "keeps its policy, which also has 'near2:'"
 
-    sed -i '/near2:/,+1d' $POLICY
-    grep 'near2 is lost' out | grep -o '"scoutfs [^"]*"' | tr -d '"' | bash -ex
+    grep 'near2 is lost' out | grep -o '"scoutfs [^"]*"' | tr -d '"' |
+      sed '1a sed -i /near2:/,+1d FILE' | bash -ex
     log=$(grep -o '/etc/scoutfs/[^ ]*[.]log' out); grep 'newer catalogue parts' $log; rm $log
     scoutfs archive takeover -p $DIR
     setup 3 $DIR; omits near2`);

@@ -63,6 +63,9 @@ export async function checkLocations(s: Setup, v: VolumePlan, policy: Policy,
     if (inside !== undefined) {
       refuse(`${inside} is inside the target ${spec.folder}: give the target its own directory`);
     }
+
+    // The findings would describe the storage beneath a missing mount.
+    if (!present.some(({ name }) => name === spec.name)) checkNewFolder(spec, policy.targets);
   }
 
   const findings = targetFindings(policy.targets, present,
