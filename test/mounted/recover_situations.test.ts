@@ -57,6 +57,32 @@ for (const [title, { disaster, recover, devices }] of Object.entries(SITUATIONS)
   }
 }
 
+t.test('a device that is smaller than its volume is not taken for lost', { skip }, async (t) => {
+  passes(t, String.raw`
+    history; scoutfs umount $DIR
+    # Arguments: the device that shows an earlier size, and the command. A block device would get
+    # the advice to rescan in place of that for an image file.
+    refuses_short() {
+      local name=$1; shift
+      mv /scratch/$name /scratch/whole; cp --sparse=always /scratch/whole /scratch/$name
+      truncate -s 32G /scratch/$name
+      fingerprint /scratch/{,new}{meta,data} >before
+      exits 1 scoutfs "$@"; says 'image file is complete'; omits '--offline.*image file'
+      fingerprint /scratch/{,new}{meta,data} | diff before -
+      mv /scratch/whole /scratch/$name
+    }
+
+    refuses_short meta recover --force $KIT $OLD $DIR
+    refuses_short data recover --force $KIT $OLD $DIR
+    refuses_short meta recover --force $KIT --meta /dev/meta --data /dev/newdata $DIR
+    refuses_short data recover --force $KIT --meta /dev/newmeta --data /dev/data $DIR
+    omits --offline
+    refuses_short data load-metadata /scratch/latest.dump /scratch/newmeta /scratch/data
+
+    recover 3 $KIT --meta /dev/newmeta --data /dev/data $DIR
+    same_files`);
+});
+
 t.test('tape, after a clean stop of the owner', { skip }, async (t) => {
   passes(t, String.raw`${WITH_TAPE}
     create; late_files; archive; remember

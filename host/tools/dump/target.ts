@@ -13,6 +13,7 @@ import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { deviceBlocks } from '../../disk/block.js';
 import { checkEmpty } from '../mkfs.js';
+import { shortDeviceAdvice } from '../../disk/short_device.js';
 import { blocksText } from '../../disk/sizes.js';
 import { hasSuperMagic, isMetaSuper, readOfflineSuper, uuidText } from '../../disk/super.js';
 import type { DumpHead } from './head.js';
@@ -48,8 +49,13 @@ export function checkSize(dev: Device, unit: 'large' | 'small', needed: number,
 export function needsRebuild(meta: Device, data: Device, head: DumpHead,
   opts: TargetOptions): boolean {
   const isEmpty = head.mappedDataBlocks === 0 || opts.offline === true;
-  checkSize(data, 'small', isEmpty ? DATA_DEV_START_BLKNO + 1 : head.totalDataBlocks,
-    'use a larger device, or --offline if the file data is archived');
+  if (isEmpty) {
+    checkSize(data, 'small', DATA_DEV_START_BLKNO + 1, 'use a larger device');
+  } else {
+    checkSize(data, 'small', head.totalDataBlocks, `${shortDeviceAdvice(data)}; otherwise use a ` +
+      'larger device, or --offline if the file data is archived');
+  }
+
   return opts.rebuild === true || opts.offline === true
     || deviceBlocks(meta, 'large') < head.totalMetaBlocks
     || deviceBlocks(data, 'small') < head.totalDataBlocks;
