@@ -57,7 +57,6 @@ export class DataExtents {
   private readonly core: Core;
   private avail: Rec | null = null;
   private freed: Rec | null = null;
-  private endBlkno = Number.MAX_SAFE_INTEGER;
   private open = false;
   private allocatedBlocks = 0;
   private readonly stock: Record<Which, Extent[]> = { cached: [], taken: [] };
@@ -69,20 +68,18 @@ export class DataExtents {
   private inserting: Extent | null = null;
   private draining: Promise<void> | null = null;
 
-  constructor(private readonly space: TreeSpace) {
+  /** @param endBlkno the data device's number of blocks, which can grow during a transaction */
+  constructor(private readonly space: TreeSpace,
+    private readonly endBlkno: () => number = () => Infinity) {
     this.core = space.core;
   }
 
-  /**
-   * Starts over with the trees of a new transaction; the records are changed in place.
-   * @param endBlkno number of blocks of the data device
-   */
-  begin(avail: Rec, freed: Rec, low: boolean, endBlkno = Number.MAX_SAFE_INTEGER): void {
+  /** Starts over with the trees of a new transaction; the records are changed in place. */
+  begin(avail: Rec, freed: Rec, low: boolean): void {
     assert(this.inserting === null, 'no data extent is in progress between transactions');
     this.avail = avail;
     this.freed = freed;
     this.low = low;
-    this.endBlkno = endBlkno;
     this.stock.cached = [];
     this.stock.taken = [];
     this.pending = [];
@@ -142,18 +139,13 @@ export class DataExtents {
     await (this.refilling[which] ?? this.fetch(which, count));
   }
 
-  /** The device has grown during the transaction, so other mounts' files may lie further out. */
-  extendTo(endBlkno: number): void {
-    this.endBlkno = Math.max(this.endBlkno, endBlkno);
-  }
-
   /**
    * Frees blocks; they can be allocated again after a later commit.
    * @throws EINVAL outside of the device or on a double free
    */
   free(blkno: number, count: number): void {
     assert(this.open && count > 0, 'data blocks are freed inside a transaction');
-    if (blkno < DATA_START_BLKNO || blkno + count > this.endBlkno) {
+    if (blkno < DATA_START_BLKNO || blkno + count > this.endBlkno()) {
       throw errnoError('EINVAL', `data blocks ${blkno} + ${count} are not on the device`);
     }
     const busy = this.inserting;

@@ -55,13 +55,14 @@ export class OpenLogTree {
 
   /** @param isClosed whether a commit has begun, or the mount was forced down */
   constructor(private readonly core: Core, private readonly clock: Clock,
-    private readonly stats: { itemsWritten: number }, private readonly isClosed: () => boolean) {
+    private readonly stats: { itemsWritten: number }, private readonly isClosed: () => boolean,
+    dataDeviceBlocks: () => number) {
     this.earlyStep = core.bytes.length / EARLY_ITEM_BYTES;
     this.space = new TreeSpace(core);
     this.rec = new Rec(core, LogTrees.size);
     this.dataAvail = new Rec(core, AllocRoot.size);
     this.dataFreed = new Rec(core, AllocRoot.size);
-    this.dataExtents = new DataExtents(this.space);
+    this.dataExtents = new DataExtents(this.space, dataDeviceBlocks);
     this.srch = new SrchLog(this.space);
   }
 
@@ -86,7 +87,7 @@ export class OpenLogTree {
   }
 
   /** Loads the value that opens a transaction. */
-  begin(lt: LogTrees, dataDeviceBlocks: number): void {
+  begin(lt: LogTrees): void {
     assert(this.core.x.itemDirtyItems() === 0, 'no item changes between two transactions');
     this.lt = lt;
     this.inodeCountDelta = lt.inodeCountDelta;
@@ -97,7 +98,7 @@ export class OpenLogTree {
     this.dataAvail.set(encode(AllocRoot, lt.dataAvail));
     this.dataFreed.set(encode(AllocRoot, lt.dataFreed));
     this.dataExtents.begin(this.dataAvail, this.dataFreed,
-      (lt.dataAvail.flags & ALLOC_FLAG_LOW) !== 0, dataDeviceBlocks);
+      (lt.dataAvail.flags & ALLOC_FLAG_LOW) !== 0);
     this.srch.begin(this.rec.ptr + SRCH_FILE_OFFSET);
     this.core.x.itemSetTransSeq(lt.getTransSeq);
     this.earlyItems = 0;

@@ -41,7 +41,7 @@ export interface UnconfirmedMount {
 
 export interface GrowthReport {
   isRefused: boolean;
-  /** The causes of a refusal; otherwise the mounts that could not be asked. */
+  /** The causes of a refusal; otherwise the mounts that have not confirmed the sizes. */
   mounts: readonly UnconfirmedMount[];
   /** The number of further such mounts, which do not fit in the response. */
   omittedNr: number;

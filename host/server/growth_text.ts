@@ -18,6 +18,12 @@ const DEVICES = [
 export const UNVERIFIED_ADVICE = 'rescan the devices there now, unless that is done: ' +
   'a host that still sees the old size can block the cluster';
 
+const UNVERIFIED_CAUSES: Record<UnconfirmedMount['state'], string> = {
+  tooSmall: 'a device is smaller than the volume',
+  silent: 'a mount has not responded',
+  unsupported: "upstream's module and earlier releases cannot be asked",
+};
+
 /** The address is 0 if it is unknown, which happens only for the host that words the report. */
 const hostOf = ({ addr }: UnconfirmedMount): string => addr === 0 ? 'this host' : ipv4String(addr);
 
@@ -54,13 +60,16 @@ ScoutfsError {
     `${clauses.join('; ')}; the volume is unchanged`);
 }
 
-/** Names the mounts that were not asked; null if there are none. */
-export function growthWarning({ mounts, omittedNr }: GrowthReport, why: string): string | null {
+function causesOf(mounts: readonly UnconfirmedMount[]): string {
+  return [...new Set(mounts.map((m) => UNVERIFIED_CAUSES[m.state]))].join(', and ');
+}
+
+/** Names the mounts that have not confirmed the volume's sizes; null if there are none. */
+export function growthWarning({ mounts, omittedNr }: GrowthReport, why = causesOf(mounts)):
+string | null {
   if (mounts.length === 0) return null;
 
   const more = omittedNr === 0 ? '' : ` and ${counted(omittedNr, 'more mount')}`;
   return `the new sizes were not verified on ${mountNames(mounts)}${more}, because ${why}; ${
     UNVERIFIED_ADVICE}`;
 }
-
-export const MOUNT_UNSUPPORTED = "upstream's module and earlier releases cannot be asked";

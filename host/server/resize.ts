@@ -18,7 +18,7 @@ import { DeviceSizesCodec, NO_SIZES, growthReport } from '../net/growth_messages
 import { NET_CMD_GET_DEVICE_SIZES, decode } from '../net/messages.js';
 import { errnoError } from '../observe/errors.js';
 import type { ServerContext } from './context.js';
-import { MOUNT_UNSUPPORTED, growthRefusal, growthWarning } from './growth_text.js';
+import { growthRefusal, growthWarning } from './growth_text.js';
 import type { MountedClient } from './mounted_clients.js';
 
 /** Long enough for a mount to reconnect or to restart in place. */
@@ -77,7 +77,7 @@ export async function resizeDevices(s: ServerContext, totals: NetResizeDevices):
   const report = await growVolume(s, totals);
   if (report.isRefused) throw growthRefusal(totals, report);
 
-  const warning = growthWarning(report, MOUNT_UNSUPPORTED);
+  const warning = growthWarning(report);
   if (warning !== null) s.log.warn(`server: RESIZE_DEVICES: ${warning}`);
 }
 
@@ -97,22 +97,24 @@ function tryGrowth(s: ServerContext, totals: NetResizeDevices, survey: SizeSurve
     }
 
     const unconfirmed = (await s.mounted.all()).flatMap((m) => survey.unconfirmed(m));
-    const unsupported = unconfirmed.filter((m) => m.state === 'unsupported');
-    // This may repeat a request whose response, with its warning, was lost in a failover.
-    if (meta.to === meta.from && data.to === data.from) return growthReport(false, unsupported);
-
-    const blocking = unconfirmed.filter((m) => m.state !== 'unsupported');
-    if (blocking.length === 0) {
-      await addSpace(s, meta, data);
-      return growthReport(false, unsupported);
+    const silent = unconfirmed.filter((m) => m.state === 'silent');
+    if (silent.length > 0 && !isLastTry) {
+      tx.release();
+      for (const { rid } of silent) survey.ask(rid);
+      return null;
     }
 
-    tx.release();
-    const silent = blocking.filter((m) => m.state === 'silent');
-    if (silent.length === 0 || isLastTry) return growthReport(true, blocking);
+    // This may repeat a request whose response, with its warning, was lost in a failover.
+    if (meta.to === meta.from && data.to === data.from) return growthReport(false, unconfirmed);
 
-    for (const { rid } of silent) survey.ask(rid);
-    return null;
+    const blocking = unconfirmed.filter((m) => m.state !== 'unsupported');
+    if (blocking.length > 0) {
+      tx.release();
+      return growthReport(true, blocking);
+    }
+
+    await addSpace(s, meta, data);
+    return growthReport(false, unconfirmed);
   });
 }
 

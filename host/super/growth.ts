@@ -17,9 +17,7 @@ import { NO_SIZES, growthReport } from '../net/growth_messages.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { growthLine } from '../observe/growth_lines.js';
 import type { Log } from '../observe/log.js';
-import {
-  MOUNT_UNSUPPORTED, UNVERIFIED_ADVICE, growthRefusal, growthWarning,
-} from '../server/growth_text.js';
+import { UNVERIFIED_ADVICE, growthRefusal, growthWarning } from '../server/growth_text.js';
 import type { MountedClient } from '../server/mounted_clients.js';
 import { hasRoomFor } from '../server/resize.js';
 
@@ -34,6 +32,11 @@ export interface GrowthDeps {
   sizes(): DeviceSizes;
   /** The mounts in the last commit. */
   mounts(): Promise<MountedClient[]>;
+}
+
+interface GrowthResult {
+  report: GrowthReport;
+  warning: string | null;
 }
 
 export class MountGrowth {
@@ -84,15 +87,14 @@ export class MountGrowth {
     }
   }
 
-  private async request(totals: NetResizeDevices):
-  Promise<{ report: GrowthReport; warning: string | null }> {
+  private async request(totals: NetResizeDevices): Promise<GrowthResult> {
     const { client } = this.d;
     for (;;) {
       try {
         if (!client.serverHasGrowth) return await this.requestUnverified(totals);
 
         const report = await client.growVolume(totals);
-        return { report, warning: growthWarning(report, MOUNT_UNSUPPORTED) };
+        return { report, warning: growthWarning(report) };
       } catch (e) {
         if (asScoutfsError(e).errno !== 'ECONNRESET') throw e;
       }
@@ -100,13 +102,12 @@ export class MountGrowth {
   }
 
   /** For a leader that asks no mount. This mount can still check its own devices. */
-  private async requestUnverified(totals: NetResizeDevices):
-  Promise<{ report: GrowthReport; warning: string | null }> {
+  private async requestUnverified(totals: NetResizeDevices): Promise<GrowthResult> {
     const { client, rid } = this.d;
     const sizes = this.d.sizes();
     if (!hasRoomFor(sizes, totals)) {
-      return { report: growthReport(true, [{ rid, addr: 0, state: 'tooSmall', sizes }]),
-        warning: null };
+      const report = growthReport(true, [{ rid, addr: 0, state: 'tooSmall', sizes }]);
+      return { report, warning: null };
     }
 
     await client.resizeDevices(totals);

@@ -347,7 +347,7 @@ class DataWorld {
   constructor(readonly s: Space) {
     this.avail = allocRoot(s);
     this.freed = allocRoot(s);
-    this.data = new DataExtents(s.space);
+    this.data = new DataExtents(s.space, () => DATA_END);
   }
 
   async start(): Promise<void> {
@@ -359,7 +359,7 @@ class DataWorld {
   }
 
   private begin(): void {
-    this.data.begin(this.avail, this.freed, false, DATA_END);
+    this.data.begin(this.avail, this.freed, false);
   }
 
   async alloc(count: number): Promise<void> {
@@ -454,7 +454,7 @@ void t.test('file data: invalid requests', async (tt) => {
   w.held.splice(0, w.held.length, ...w.held.filter((r) => r[1] > 3)
     .map(([start, len]): Run => [start + 3, len - 3]));
   await w.data.finish();
-  w.data.begin(w.avail, w.freed, false, DATA_END);
+  w.data.begin(w.avail, w.freed, false);
   const freedBefore = (await extents(w.s, w.freed)).by_blkno;
   w.data.free(freedBefore[0]?.[0] ?? 0, 2);
   tt.equal(w.data.refused.length, 0);

@@ -73,6 +73,8 @@ class Site extends SimWorld {
   /** Hosts whose greetings, sent or received, lose the flag, as with release 0.5.0 at one end. */
   readonly withoutGrowth = new Set<number>();
   readonly errors: string[] = [];
+  /** Called as a message is sent, so it can still keep the message from arriving. */
+  onSend: ((from: number, cmd: number) => void) | null = null;
   private readonly rescanned = new Set<string>();
 
   static async make(slots: number): Promise<Site> {
@@ -141,6 +143,7 @@ class Site extends SimWorld {
       message.setBigUint64(FLAGS_AT, flags, true);
     }
     this.sent.push({ from, to, cmd, flags });
+    this.onSend?.(from, cmd);
   }
 }
 
@@ -250,6 +253,57 @@ void t.test('a mount that is still waiting for the leader fails with the advice'
   t.match(await site.run(failure), /total_meta_blocks \d+ is more than meta has/);
 });
 
+void t.test('a mount that is recorded just after a growth fails with the advice', async (t) => {
+  const site = await Site.make(1);
+  const leader = await site.mount(1, {});
+  site.rescan([1]);
+  site.rescan([2], ['meta']);
+  site.onSend = (from, cmd) => { if (from === 2 && cmd === F.NET_CMD_GREETING) site.deafen(1); };
+
+  const failure = site.startMount(2).then(() => 'mounted', String);
+  await site.clock.advance(500);
+  t.equal(await site.run(grow(leader)), 'grown');
+  site.heal();
+  t.match(await site.run(failure), /total_data_blocks \d+ is more than data has/);
+  t.equal(site.sent.filter((m) => m.from === 2 && m.cmd === F.NET_CMD_GREETING).length, 1);
+});
+
+void t.test('a member that waits to leave does not prevent growth', async (t) => {
+  const site = await Site.make(3);
+  const members = await site.run(Promise.all([1, 2].map((nr) => site.startMount(nr, {}))));
+  const third = await site.mount(3);
+  site.rescan([1, 2, 3]);
+
+  const leaving = Promise.all(members.map((member) => member.unmount()));
+  await site.clock.advance(5000);
+  t.equal(await site.run(grow(third)), 'grown');
+
+  await site.run(Promise.all([leaving, third.unmount()]));
+});
+
+void t.test('a warning that is lost in a failover is given by the new leader', async (t) => {
+  const site = await Site.make(3);
+  site.withoutGrowth.add(4);
+  const members = await site.run(Promise.all([1, 2, 3].map((nr) => site.startMount(nr, {}))));
+  await site.mount(4);
+  const leaderNr = members.findIndex((m) => m.client.member?.isLeader === true) + 1;
+  const followerNr = leaderNr % 3 + 1;
+  site.rescan([1, 2, 3]);
+  site.onSend = (from, cmd) => {
+    if (from === leaderNr && cmd === NET_CMD_GROW_VOLUME) site.deafen(followerNr);
+  };
+
+  const growing = grow(members[followerNr - 1] as SimMount);
+  await site.clock.advance(500);
+  t.strictSame(await site.totals(), NEW);
+
+  // The request is repeated before the earlier release has found the new leader.
+  site.onSend = null;
+  members[leaderNr - 1]?.crash();
+  site.net.passes = (from, to) => from === to || ![from & 0xff, to & 0xff].includes(4);
+  t.match(await site.run(growing), /^grown .* not verified on .*10\.0\.0\.4 .*has not responded/);
+});
+
 void t.test('after a failover, the new leader asks again', async (t) => {
   const site = await Site.make(3);
   const members = await site.run(Promise.all([1, 2, 3].map((nr) => site.startMount(nr, {}))));
@@ -332,17 +386,54 @@ void t.test("upstream's leader gets only what it knows, and a mount waits for it
   await site.clock.advance(60_000);
   t.equal(site.errors.filter((line) => /^3: .*total_data_blocks \d+ is more/.test(line)).length, 1);
   const written = stale.kernel.writeFile(ROOT_INO, 'own', contents)
-    .then(() => stale.client.trans.sync());
+    .then(async (own) => {
+      await stale.client.trans.sync();
+      return own;
+    });
   await site.clock.advance(5000);
 
   site.rescan([3]);
-  await site.run(written);
+  const own = await site.run(written);
   await site.clock.advance(3000);
   t.ok(Buffer.from(await readTail()).equals(contents.subarray(0, 4096)));
+  await site.run(leader.kernel.lookup(ROOT_INO, 'own'));
+  await site.run(leader.kernel.open(own));
+  const parts: Uint8Array[] = [];
+  for (let at = 0; at < contents.length; at += MIB) {
+    parts.push(await site.run(leader.kernel.read(own, at, MIB)));
+  }
+  t.ok(Buffer.concat(parts).equals(contents), 'what it wrote before the rescan is on the device');
+  leader.kernel.release(own);
   t.strictSame([stale.broken, stale.client.pending(), stale.client.corruption.blocks], [null, [], []]);
 
   stale.kernel.release(ino);
   for (const mount of [stale, second, leader]) await site.run(mount.unmount());
+  const { meta, data } = site.volume;
+  t.strictSame((await checkVolume(meta, data, SIM_CHECK)).findings, []);
+});
+
+void t.test('an open transaction frees blocks as soon as its device has them', async (t) => {
+  const site = await Site.make(1);
+  const leader = await site.mount(1, { isOld: true });
+  const stale = await site.mount(2, { slotNr: null, background: false });
+  site.rescan([1]);
+  site.rescan([2], ['meta']);
+  await site.run(grow(leader));
+
+  const ino =
+    await site.run(leader.kernel.writeFile(ROOT_INO, 'large', new Uint8Array(2 * OLD_BYTES.data)));
+  await site.run(stale.kernel.lookup(ROOT_INO, 'large'));
+  const truncate = (): Promise<unknown> =>
+    site.run(stale.kernel.setattr(ino, { valid: SET_SIZE, size: 0 }));
+  await t.rejects(truncate(), { message: /past the end of the data device/ });
+
+  // Any read of the super block also reads the sizes of the devices.
+  await site.run(stale.client.trans.sync());
+  site.rescan([2]);
+  t.equal(await site.run(stale.client.shortDevice()), null);
+  await truncate();
+
+  for (const mount of [stale, leader]) await site.run(mount.unmount());
   const { meta, data } = site.volume;
   t.strictSame((await checkVolume(meta, data, SIM_CHECK)).findings, []);
 });
