@@ -107,6 +107,9 @@ t.test('a recovery with a lost target', { skip }, async (t) => {
     DIR=/mnt/other POLICY=/etc/scoutfs/mnt-other/policy.yaml
     setup 4 --from-kit $KIT --meta /dev/newmeta --data /dev/newdata $DIR
     says "archive takeover -p $DIR"; says "near2 is lost.* > FILE"
+    truncate -s 64G /backup/{meta,data}
+    setup 0 -n --from-kit $KIT --meta /backup/meta --data /backup/data /mnt/third
+    says 'same file system as /backup/data'
     grep '^# scoutfs-revision:' $POLICY
     sed '/^|   near2:/,+1d; s/^sha256:.*/sha256: edited/' $KIT >edited
     setup 4 --from-kit edited $DIR; says "keeps its policy, which also has 'near2:'"

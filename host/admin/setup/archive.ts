@@ -68,8 +68,8 @@ export async function checkLocations(s: Setup, v: VolumePlan, policy: Policy,
     if (!present.some(({ name }) => name === spec.name)) checkNewFolder(spec, policy.targets);
   }
 
-  const findings = targetFindings(policy.targets, present,
-    { devices: v, isCluster: s.args.flag('members') || v.cluster !== undefined });
+  const findings = targetFindings(policy.targets, present, { devices: v, isNewVolume: v.isNew,
+    isCluster: s.args.flag('members') || v.cluster !== undefined });
   for (const { text, stopsSetup } of findings) {
     if (stopsSetup) refuse(text);
     s.warn(text);

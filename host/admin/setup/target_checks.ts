@@ -20,6 +20,8 @@ const CONTROL_WAIT_MS = 5000;
 export interface SiteStorage {
   /** Null if the mount does not tell. */
   devices: Devices | null;
+  /** The devices are about to be formatted. */
+  isNewVolume?: boolean;
   /** Quorum members are on more than one host. */
   isCluster: boolean;
 }
@@ -49,8 +51,11 @@ function isTemporary(path: string): boolean {
     /^(tmpfs|ramfs)$/.test(mountOf(futurePath(path), mountTable())?.type ?? ''));
 }
 
-function* deviceFindings({ name, folder }: Directory, { meta, data }: Devices, isNew: boolean):
-Generator<TargetFinding> {
+function* deviceFindings({ name, folder }: Directory, { devices, isNewVolume }: SiteStorage,
+  isNew: boolean): Generator<TargetFinding> {
+  if (devices === null) return;
+
+  const { meta, data } = devices;
   const inside = [meta, data].find((path) => isInside(path, folder));
   if (inside !== undefined) {
     yield fault(`${inside} is inside the target ${folder}: give the target its own directory`);
@@ -63,7 +68,7 @@ Generator<TargetFinding> {
   }
 
   const [a, b] = [data, folder].map((path) => fs.statSync(nearestExisting(path)).dev);
-  if (isNew && a === b && !isBlockDevice(data)) {
+  if ((isNew || isNewVolume === true) && a === b && !isBlockDevice(data)) {
     yield warning(`${folder} is on the same file system as ${data}, and would be lost with it`);
   }
 }
@@ -85,7 +90,7 @@ Generator<TargetFinding> {
  * @param present the targets in force. What cannot be corrected in them is not reported again.
  */
 export function targetFindings(targets: readonly TargetSpec[], present: readonly TargetSpec[],
-  { devices, isCluster }: SiteStorage): TargetFinding[] {
+  storage: SiteStorage): TargetFinding[] {
   const findings: TargetFinding[] = [];
   if (targets.length > 0 && targets.every((spec) => dumpSettingsOf(spec) === null)) {
     findings.push(warning('no target receives metadata dumps, so they stay on this host: give one '
@@ -98,8 +103,8 @@ export function targetFindings(targets: readonly TargetSpec[], present: readonly
     if (spec.kind !== 'folder') continue;
 
     const isNew = was?.kind !== 'folder' || was.folder !== spec.folder;
-    if (devices !== null) findings.push(...deviceFindings(spec, devices, isNew));
-    if (isCluster && isOnLocalDisk(spec.folder)) {
+    findings.push(...deviceFindings(spec, storage, isNew));
+    if (storage.isCluster && isOnLocalDisk(spec.folder)) {
       findings.push(warning(`target ${spec.name} is on a local disk: every host must mount the `
         + `same shared storage at ${spec.folder}, not a copy; an NFS export from this host fails `
         + 'while the host is down'));
