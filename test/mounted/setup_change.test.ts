@@ -36,7 +36,9 @@ t.test('a target is added to an encrypted site', { skip }, async (t) => {
 
     cp $KIT kit
     setup 3 --target $URL --s3-keys FAR $DIR; omits '^\[.*] (Test|Copy|Add|Update)'
-    scoutfs umount $DIR; setup 3 $USUAL --encrypt
+    scoutfs umount $DIR
+    setup 1 $USUAL --target $URL --s3-keys READER; says 'READER differs from .*far.keys'
+    setup 3 $USUAL --encrypt
     scoutfs archive policy -p $DIR --json | cmp - after; cmp $KIT kit
 
     # Another host of a cluster has the policy, but not the keys.
@@ -77,6 +79,13 @@ t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
     # A run that was killed before it updated the kit.
     keys LAST ' a/'; cp LAST $CONFIG/s3.keys
     setup 3 --s3-keys LAST $DIR; grep -q dummy-secret-LAST $KIT
+
+    # A drill names the keys file of the original, and does not test writing.
+    mkdir /mnt/trial; keys READER '^(Get|Head|List)'
+    setup 3 --from-kit $KIT --drill --meta /dev/newmeta --data /dev/newdata /mnt/trial
+    setup 1 --s3-keys READER /mnt/trial; says 'another volume of this host uses .*s3.keys'
+    cmp LAST $CONFIG/s3.keys
+    setup 0 -n --s3-keys NEW $DIR; says 'warning: another volume .* not tested'
 
     # Shared keys would be revoked for both targets.
     cp LAST $CONFIG/far2.keys; setup 1 --s3-keys NEW $DIR; says 'far, far2 share them'

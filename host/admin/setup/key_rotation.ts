@@ -8,7 +8,8 @@
  *   - no file is replaced before all tests have passed
  *   - a group is never split, because the administrator revokes its old keys afterwards
  *   - a file is replaced by a rename, and every process rereads it within seconds
- *   - a file that also has other keys is replaced only if it is a copy that setup has made
+ *   - a file that has other keys too, or that another volume uses, is replaced only if it is the
+ *     copy that setup has made for this volume
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
@@ -24,6 +25,7 @@ import { targetEffects } from './archive.js';
 import type { Setup, Step } from './plan.js';
 import { futurePath, refuse } from './plan.js';
 import { keysText } from './policy.js';
+import { otherConfiguration } from './set_aside.js';
 import type { Stored } from './stored_archive.js';
 import { namesOf } from './stored_archive.js';
 import type { VolumePlan } from './volume.js';
@@ -94,6 +96,20 @@ async function checkReplaceable(s: Setup, spec: S3Spec, all: readonly Candidate[
     + 'edit that file, or give the target its own keys file in the policy');
 }
 
+/** A drill, for example, names the keys file of the original volume. */
+async function checkOtherVolumes(s: Setup, paths: readonly string[]): Promise<void> {
+  const others = await keepingAlive(() => otherConfiguration(s));
+
+  for (const path of paths.filter((each) => others.includes(each))) {
+    const text = `another volume of this host uses ${path}`;
+    if (dirname(path) !== s.configDir) {
+      refuse(`${text}, so it is not replaced: run this command for the volume that the file `
+        + 'belongs to, or edit the file');
+    }
+    s.warn(`${text} too, and the new keys are not tested on its targets`);
+  }
+}
+
 /** Keys for an append-only bucket may lack permissions, but none that the old keys have. */
 async function testPermissions(s: Setup, { spec, next }: Candidate): Promise<void> {
   const refused = await testWriting(effectsWithKeys(s, spec, next), spec)
@@ -129,6 +145,7 @@ Promise<Step[]> {
   const accepted = acceptedOf(s, all);
   const due = accepted.filter(({ old, next }) => !areSameKeys(old, next));
   for (const { spec } of due) await checkReplaceable(s, spec, all);
+  await checkOtherVolumes(s, due.map(({ spec }) => spec.keys));
 
   const paths = [...new Set(accepted.map(({ spec }) => spec.keys))];
   s.notes.push(revocationNote(s, v, namesIn(accepted)));

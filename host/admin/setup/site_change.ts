@@ -49,9 +49,10 @@ function checkPresent(s: Setup, stored: Stored): void {
   if (added.length === 0) return;
 
   const options = firstRunOptions(s);
-  conflict(`the policy of ${s.dir} lacks ${added.map(({ location }) => location).join(', ')}: keep `
-    + `it with "scoutfs setup ${shellWord(s.dir)}", or to add that target, run this command again${
-      options.length === 0 ? '' : ` without ${options.join(' and ')}`}`);
+  const without = options.length === 0 ? '' : ` without ${options.join(' and ')}`;
+  conflict(`the policy of ${s.dir} lacks ${added.map(({ location }) => location).join(', ')}: to `
+    + `add that target, run this command again${without}; to keep the policy, run "scoutfs setup ${
+      shellWord(s.dir)}"`);
 }
 
 function refuseWithoutArchive({ dir }: Setup): never {
@@ -60,14 +61,21 @@ function refuseWithoutArchive({ dir }: Setup): never {
 }
 
 /** Only the mounted volume has the policy. The host's copy shows whether a change is meant. */
-function compareStep(s: Setup): Step {
+function compareStep(s: Setup, v: VolumePlan): Step {
   if (firstRunOptions(s).length === 0 &&
     matchTargets(s, readPolicyFile(policyPathOf(s)).policy).added.length > 0) {
     refuseWithoutArchive(s);
   }
 
   return { name: 'compare', isDone: false, text: "Compare the options with the volume's policy",
-    run: async () => { checkPresent(s, await storedArchive(s) ?? refuseWithoutArchive(s)); } };
+    run: async () => {
+      const stored = await storedArchive(s) ?? refuseWithoutArchive(s);
+      checkPresent(s, stored);
+
+      // The key files are compared and installed as on a mounted volume.
+      const steps = await planTargets(s, v, stored, policyIn(stored), true);
+      for (const step of steps) if (!step.isDone) await step.run();
+    } };
 }
 
 async function isKitCurrent(s: Setup, kit: Kit, file: PolicyFile): Promise<boolean> {
@@ -123,7 +131,7 @@ Promise<ArchivePlan> {
     refuseWithoutArchive(s);
   }
   if (hasTarget && !isMounted && wasSetUp(s, v)) {
-    return { beforeVolume: [], afterMount: [compareStep(s), kitStep(s, null)] };
+    return { beforeVolume: [], afterMount: [compareStep(s, v), kitStep(s, null)] };
   }
   return planArchive(s, v, isMounted, stored);
 }
