@@ -103,7 +103,7 @@ t.test('only a checkpoint or a cache of the wrong shape counts as absent', async
       (e: unknown) => t.match(e, { errno: 'EUCLEAN', message: name }));
   }
 
-  t.strictSame([...absent], ['arc.sources', 'arc.changing.0123456789abcdef',
+  t.strictSame([...absent], ['arc.sources', 'arc.changing.0123456789abcdef', 'arc.directories',
     'arc.rescan', 'arc.once', 'arc.swept', 'arc.dormant.3', 'arc.ledgers',
     'arc.audit', 'arc.auditing', 'arc.verifying', 'arc.keys', 'arc.index', 'arc.index.paused',
     'arc.verified', 'arc.locks.near', 'arc.fence.10.0.0.1']);

@@ -33,6 +33,7 @@ export const RELEASED: readonly (readonly [name: string, value: object])[] = [
   ['arc.policy', { text: '', hold: { keepMs: null, since: 1, elapsedMs: 0 }, revision: 2 }],
   ['arc.sources', { files: [['0123456789ab', '89abcdef']] }],
   ['arc.changing.0123456789abcdef', { serial: 3 }],
+  ['arc.directories', { markers: [['/backup/near', 1]] }],
   ['arc.init', { id: 'ab' }],
   ['arc.cursor.copy', { epoch: '', shares: [['1', '18446744073709551615']] }],
   ['arc.rescan', { policy: 'p', started: 1, endSeq: '2' }],

@@ -51,6 +51,11 @@ t.test('a join with a copy of a directory target', { skip }, async (t) => {
     grep -v ' ' $CONFIG/cluster.join | base64 -d | grep -q /backup/more
     mv /backup/{more,away}
     setup --target near2=/backup/more; grep 'mount the same storage' out; grep 'status 1' out
+    sleep 2; cp -a /backup/{away,more}
+    setup --target near2=/backup/more; grep 'near2: .* is a copy' out; grep 'status 1' out
+    rm -r /backup/more; mv /backup/{away,more}
+    setup --target near2=/backup/more; grep 'is ready' out
+    mv /backup/{more,away}
     scoutfs umount /mnt/archive; : >/etc/fstab; sleep 2
 
     mv /backup/{near,original}; cp -a /backup/{original,near}

@@ -38,6 +38,7 @@ import {
   checkS3Options, keysText, namedTargets, planEncryption, planS3, policyOf, targetsWith,
 } from './policy.js';
 import { changePolicy } from './policy_change.js';
+import { checkRecordedDirectories } from './shared_targets.js';
 import type { Stored } from './stored_archive.js';
 import { namesOf } from './stored_archive.js';
 import { withContext } from './summary.js';
@@ -242,6 +243,7 @@ async function checkDirectories(s: Setup, stored: Stored, policy: Policy): Promi
       refuse(`this host cannot use ${asScoutfsError(e).message}; mount the same storage at ${
         spec.folder} on every host`));
   }
+  await withContext(s, (ctx) => checkRecordedDirectories(ctx, policy));
 }
 
 /** @param isRepeat the first command of the site, which also succeeds while a target is down */

@@ -18,6 +18,7 @@ import { checkPolicyFile, createFolders } from '../archive/policy_file.js';
 import type { ToolIo } from '../io.js';
 import { holdText, keepChangeText } from '../operations/keep_text.js';
 import { publishingTargets } from '../operations/no_targets.js';
+import { recordNewDirectories } from './shared_targets.js';
 import { storageOf, targetFindings } from './target_checks.js';
 
 export interface ChangedPolicy {
@@ -94,6 +95,7 @@ export async function changePolicy(ctx: Context, volume: MountedVolume, file: Po
     await publishingTargets(volume, policy.targets,
       () => storePolicy(ctx, permit, added, { confirm }));
     if (origin !== undefined) await recordSource(ctx.state, policy, origin);
+    await recordNewDirectories(ctx, policy);
   });
   await volume.sync();
 

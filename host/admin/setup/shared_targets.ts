@@ -1,5 +1,5 @@
 /**
- * Checks for `scoutfs setup --join` that each directory target is the storage that the cluster
+ * Checks for `scoutfs setup` that each directory target is the storage that the cluster
  * uses. A copy has the same contents, but no other host could read what this one archives there.
  *
  * The first host joins while no agent runs, so nothing could reply to a probe. The join file
@@ -7,10 +7,12 @@
  * network file systems report the server's. The marker is written once, so caches are harmless.
  *
  * A cloned disk does preserve it. That is detected only if both directories are on local disks.
+ *
+ * A later target reaches the other hosts without a join file, so the volume records its ctime.
  */
 import { join } from 'node:path';
-import type { Policy } from '../../archiver.js';
-import { MARKER_KEY } from '../../archiver.js';
+import type { Context, Policy } from '../../archiver.js';
+import { MARKER_KEY, STATE } from '../../archiver.js';
 import { readSafe } from '../../env/os/proc.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { isOnLocalDisk } from './cluster_storage.js';
@@ -39,7 +41,7 @@ async function ctimeMsOf(path: string): Promise<number | null> {
 }
 
 /** @param earlier stands in for the targets that are down; without an entry, they are left out */
-export async function identifyDirectories({ targets }: Policy,
+export async function identifyDirectories({ targets }: Pick<Policy, 'targets'>,
   earlier: readonly DirectoryIdentity[] = []): Promise<DirectoryIdentity[]> {
   const directories = targets.filter((spec) => spec.kind === 'folder');
   const identities = await Promise.all(directories.map(async ({ name, folder }) => {
@@ -55,7 +57,8 @@ export async function identifyDirectories({ targets }: Policy,
   return identities.flat();
 }
 
-function whyCopy(own: DirectoryIdentity, member: DirectoryIdentity): string | null {
+function whyCopy(own: DirectoryIdentity,
+  member: Pick<DirectoryIdentity, 'markerCtimeMs' | 'localTo'>): string | null {
   if (Math.abs(own.markerCtimeMs - member.markerCtimeMs) >= CTIME_TOLERANCE_MS) {
     return `${MARKER_KEY} has a different ctime`;
   }
@@ -83,5 +86,38 @@ export async function checkSharedDirectories(policy: Policy, expected: readonly 
     if (cause === null) continue;
     refuse(`target ${name}: ${folder} is a copy of the cluster's directory (${cause}): mount the `
       + `same shared storage there on every host, or if you have done that, ${renewal}`);
+  }
+}
+
+const foldersOf = ({ targets }: Policy): string[] =>
+  targets.flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []));
+
+/** @param next has just replaced the policy of `ctx` */
+export async function recordNewDirectories({ policy, state }: Context, next: Policy):
+Promise<void> {
+  const known = foldersOf(policy);
+  const targets = next.targets
+    .filter((spec) => spec.kind === 'folder' && !known.includes(spec.folder));
+  if (targets.length === 0) return;
+
+  const kept = (await state.get(STATE.directories))?.markers
+    .filter(([folder]) => known.includes(folder)) ?? [];
+  const added = (await identifyDirectories({ targets }))
+    .map(({ folder, markerCtimeMs }): [string, number] => [folder, markerCtimeMs]);
+  await state.set(STATE.directories, { markers: [...kept, ...added] });
+}
+
+/** @throws if this host has a copy of a directory that `recordNewDirectories` has seen */
+export async function checkRecordedDirectories({ state }: Context, policy: Policy): Promise<void> {
+  const recorded = new Map((await state.get(STATE.directories))?.markers);
+
+  for (const own of await identifyDirectories(policy)) {
+    const markerCtimeMs = recorded.get(own.folder) ?? own.markerCtimeMs;
+    const cause = whyCopy(own, { markerCtimeMs, localTo: null });
+    if (cause === null) continue;
+
+    refuse(`target ${own.name}: ${own.folder} is a copy of the cluster's directory (${cause}): `
+      + 'mount the same shared storage there on every host, or if the shared directory has been '
+      + 'migrated or its permissions changed, omit this --target');
   }
 }

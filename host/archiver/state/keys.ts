@@ -65,6 +65,12 @@ export const STATE = {
     meaning: 'the lock of a command that stores a policy; its `serial` grows every second',
     ifLost: gone('two commands can store a policy at the same time'),
   }),
+  directories: stateKey('arc.directories', {
+    decode: advisory(object({ markers: list(tuple(textOf, countOf)) })),
+    meaning: 'the `markers` of the directory targets that were added or moved after `init`: the '
+      + "directory, and its marker's ctime in milliseconds",
+    ifLost: gone('`setup --target` does not detect a copy of such a directory'),
+  }),
   init: stateKey('arc.init', {
     decode: object({ id: textOf }),
     meaning: 'the `id` that an unfinished `init` has chosen',
