@@ -15,14 +15,15 @@ import { checkProgram, deliver } from '../../host/admin/notify_program.js';
 import type { ArchiveStatus } from '../../host/archiver.js';
 import type { StatusFacts } from '../../host/cli/archive/status_verdict.js';
 import { verdictLines } from '../../host/cli/archive/status_verdict.js';
+import { terminalLines } from '../../host/cli/commands/doctor.js';
 import type { Clock } from '../../host/env/clock.js';
 import { realClock } from '../../host/env/clock.js';
 import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
 import { STARTING } from '../../host/super/host_sync.js';
 import type { Host } from './watch_host.js';
 import { DAY_SEC, DUMPS_OFF, DUMP_FAILED, DUMP_SERVICE, DUMP_TIMER, EMPTIED, HEALTHY, NOT_UPLOADED,
-  NOW_SEC, NO_AGENT, REMOUNTED, REWORDED, Timer, UNMOUNTED, check, device, dir, down, io, members,
-  systemOf, withTarget, withoutStatus } from './watch_host.js';
+  NOW_SEC, NO_AGENT, REMOUNTED, REWORDED, Timer, UNMOUNTED, check, device, dir, down, factsOf, io,
+  members, systemOf, withTarget, withoutStatus } from './watch_host.js';
 
 t.test('the checks after setup', async (t) => {
   const ran = (days: number, passed = true): SetupFacts['runs']['dump'] =>
@@ -74,6 +75,13 @@ t.test('a host without a notification program', async (t) => {
   t.strictSame(await adviceOf({ setup }), [['note', 'scoutfs setup --notify PROGRAM /mnt/a']]);
   t.strictSame(await adviceOf({}), []);
   t.strictSame(await adviceOf({ setup, units: { 'scoutfs-doctor.timer': { isMasked: true } } }), []);
+
+  const facts = await factsOf({ setup });
+  for (const isVerbose of [false, true]) {
+    const lines = terminalLines(facts, verdictOf(facts), isVerbose, { ...io, columns: 0 });
+    t.equal(lines.filter((line) => line.includes('sends no notifications')).length, 1);
+    t.match(lines[0], /^No problems found/);
+  }
 });
 
 t.test("a kit that was written after the agent's report", async (t) => {

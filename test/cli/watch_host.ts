@@ -115,7 +115,7 @@ export const device = (state: DeviceProbe['state'], unallocatedBytes = 0): Devic
   path: '/m.img', state, kind: 'file', majMin: '', sizeBytes: 0, unallocatedBytes,
   belowFreeBytes: 0, blocks: new Uint8Array(0) });
 
-async function factsOf(h: Host): Promise<Facts> {
+export async function factsOf(h: Host): Promise<Facts> {
   const setups = [await setupOf(h, 'a', 1n),
     ...h.second === undefined ? [] : [await setupOf(h.second, 'b', 2n)]];
   const mounts = setups.flatMap(({ mount }) => mount ?? []);

@@ -18,6 +18,8 @@ import type { Check, Facts, Finding, SetupFacts } from './finding.js';
 import { CANNOT_RUN_STATUS, following, note, problem, warning } from './finding.js';
 import { cancelledSetupUnits } from './setup_probe.js';
 
+export const NO_NOTIFY_ID = 'no_notify';
+
 const KEY_OPTION = 'cluster_key=';
 const SETUP = 'scoutfs setup MOUNT';
 const DUMP_ADVICE = `see 'journalctl -t scoutfs-dump', then run ${SETUP}`;
@@ -126,7 +128,7 @@ function notifyFindings({ setups = [] }: Facts): Finding[] {
   }
 
   // Only a note, because a site can watch its hosts through the metrics instead.
-  return monitored?.lacksNotify !== true ? [] : [note('no_notify', '',
+  return monitored?.lacksNotify !== true ? [] : [note(NO_NOTIFY_ID, '',
     'this host sends no notifications of problems',
     `scoutfs setup --notify PROGRAM ${shellWord(monitored.dir)}`)];
 }

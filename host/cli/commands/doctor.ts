@@ -18,6 +18,7 @@ import { gather } from '../../admin/doctor/facts.js';
 import type { Facts, Level } from '../../admin/doctor/finding.js';
 import { CANNOT_RUN_STATUS, needsAttention, worstOf } from '../../admin/doctor/finding.js';
 import { findingLines } from '../../admin/doctor/lines.js';
+import { NO_NOTIFY_ID } from '../../admin/doctor/setup_checks.js';
 import type { Verdict } from '../../admin/doctor/verdict.js';
 import { recoveryPoints, summaryText, verdictOf, volumeLines } from '../../admin/doctor/verdict.js';
 import { watchHost } from '../../admin/watch/watch.js';
@@ -37,21 +38,26 @@ function targetOf(words: readonly string[]): Target {
   return words.length === 1 && isInMount(first) ? { dir: first } : { devices: words };
 }
 
-function linesOf(findings: readonly CheckedFinding[], io: CommandIo): string[] {
+type LineIo = Pick<CommandIo, 'style' | 'columns'>;
+
+function linesOf(findings: readonly CheckedFinding[], io: LineIo): string[] {
   return findings.flatMap((f) => findingLines(f, io, io.columns === 0 ? Infinity : io.columns));
 }
 
-function terminalLines(facts: Facts, verdict: Verdict, isVerbose: boolean, io: CommandIo):
+/** The lack of notifications is only a note, but nothing else would reveal it. */
+const isProminent = (f: CheckedFinding): boolean => needsAttention(f) || f.id === NO_NOTIFY_ID;
+
+export function terminalLines(facts: Facts, verdict: Verdict, isVerbose: boolean, io: LineIo):
 string[] {
   const { findings, volumes } = verdict;
   const causes = findings.filter(isUnexplained);
-  const rest = findings.filter((f) => !needsAttention(f));
+  const rest = findings.filter((f) => !isProminent(f));
   const notes = rest.filter(({ level }) => level === 'note').length;
   const hint = `--verbose shows all checks${notes === 0 ? '' : ` and ${counted(notes, 'note')}`}.`;
 
   return [
     summaryText(causes, recoveryPoints(verdict)), ...facts.isRoot ? [] : [NOT_ROOT],
-    ...linesOf((isVerbose ? findings : causes).filter(needsAttention), io),
+    ...linesOf((isVerbose ? findings : causes).filter(isProminent), io),
     ...volumes.flatMap((volume) => ['', ...volumeLines(volume, facts.nowSec)]),
     '', ...isVerbose ? linesOf(rest, io) : [hint],
   ];
