@@ -25,6 +25,8 @@ const RETRIES_MAX = 2;
 const ERASURES_MIN = 2;
 
 export class MountProbe {
+  /** The mounts whose answers have ended the wait. */
+  answered: readonly bigint[] = [];
   /** How often the questions were zeroed. */
   private erasures = 0;
   private readonly block = newBlock('small');
@@ -73,7 +75,9 @@ export class MountProbe {
       await clock.sleep(this.erasures === 0 ? CHECK_MS : QUICK_CHECK_MS);
       const isLast = clock.monotonicMs() >= endMs;
       const questions = await this.read();
-      if (questions.some((q) => q.nonce === this.nonce && q.isAnswered)) return false;
+      this.answered =
+        questions.filter((q) => q.nonce === this.nonce && q.isAnswered).map((q) => q.rid);
+      if (this.answered.length > 0) return false;
       if (!isProbe(this.block)) this.erasures += 1;
       await this.askMissing(questions);
 

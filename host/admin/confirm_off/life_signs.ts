@@ -4,6 +4,7 @@
  *
  * Invariants
  *   - every probe has a time limit, and none accesses a mounted file system
+ *   - a metadata device or a local mount that does not respond is an error, and never silence
  *   - a slot's port is probed only if our daemon was the last to use the slot, because a connection
  *     without a greeting stops upstream's server (decision 42)
  */
@@ -15,7 +16,7 @@ import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { hasFailed, linesOf, memberStates } from '../../super/member_states.js';
-import { hex16 } from '../../util/text.js';
+import { hex16, printable } from '../../util/text.js';
 import { query } from '../doctor/state_probe.js';
 import { powerStatus } from '../fencing/agent.js';
 import type { FenceSetup } from '../fencing/jobs.js';
@@ -28,6 +29,9 @@ const STATUS_MS_MAX = 20_000;
 const CONTROL_MS = 10_000;
 /** A host that has just lost power counts as connected for `tcp_keepalive_timeout_ms` and 5 s. */
 const DISCONNECT_WAIT_SEC = 35;
+const RESET_ERRNOS = ['ECONNREFUSED', 'ECONNRESET'];
+/** Any other error of a connection is a fault of this host. */
+const SILENCE_ERRNOS = ['ETIMEDOUT', 'EHOSTUNREACH'];
 
 /** A volume of this host, and what its metadata device records about the host in question. */
 export interface VolumeRecords extends RecordedMounts {
@@ -40,20 +44,29 @@ export interface Evidence {
   signs: string[];
   /** The mounts that are certainly running. */
   liveRids: Set<string>;
-  /** What could not be checked. */
+  /** What could not be checked, and why. */
   unknown: string[];
 }
 
-export async function readRecords({ metaDevice }: MountInfo): Promise<RecordedMounts> {
+export async function readRecords({ metaDevice, fsid }: MountInfo): Promise<RecordedMounts> {
   const records = await query('recordedMounts', metaDevice);
-  if (records !== null) return records;
-  throw errnoError('EIO', `${metaDevice}: cannot read the list of mounts: run scoutfs doctor`);
+  if (records === null) {
+    throw errnoError('EIO', `${metaDevice}: cannot read the list of mounts: run scoutfs doctor`);
+  }
+  if (records.fsid === hex16(fsid)) return records;
+
+  throw errnoError('EINVAL', `${metaDevice} does not hold the mounted volume ${hex16(fsid)}: run ` +
+    'the command in the container of that mount, or on another member');
 }
 
 /** The mounts that run on this host, or that it knows to be connected to the leader. */
-export async function connectedRids({ here }: VolumeRecords): Promise<Set<string>> {
+async function connectedRids({ here }: VolumeRecords): Promise<Set<string>> {
   const replies = await Promise.all(here.map(({ ident }) =>
     readControl(controlDirOf(ident), ['debug/members', 'debug/mounts'], CONTROL_MS)));
+  if (!replies.some((files) => files?.has('debug/members') === true)) {
+    throw errnoError('EIO', `${printable(here[0].mountPoint)} is not responding, so its ` +
+      'connections are unknown: run the command on another member');
+  }
 
   return new Set([...here.map(({ rid }) => hex16(rid)), ...replies.flatMap((files) => [
     ...memberStates(files?.get('debug/members'))
@@ -68,8 +81,12 @@ async function probePort({ net }: Env, at: Endpoint, found: Evidence): Promise<v
     (await net.connect(at, { timeoutMs: CONNECT_MS, silenceTimeoutMs: CONNECT_MS })).destroy();
     found.signs.push(`${endpointString(at)} accepts connections`);
   } catch (e) {
-    if (!['ECONNREFUSED', 'ECONNRESET'].includes(asScoutfsError(e).errno)) return;
-    found.signs.push(`${endpointString(at)} answers with a TCP reset`);
+    const { errno, message } = asScoutfsError(e);
+    if (RESET_ERRNOS.includes(errno)) {
+      found.signs.push(`${endpointString(at)} answers with a TCP reset`);
+    } else if (!SILENCE_ERRNOS.includes(errno)) {
+      found.unknown.push(`whether ${endpointString(at)} accepts connections: ${message}`);
+    }
   }
 }
 
@@ -94,7 +111,7 @@ async function probePower({ clock }: Env, addrs: readonly number[], setup: Fence
   await Promise.all(devices.map(async (device) => {
     const { power, text } = await powerStatus(device, { clock, env: setup.exported, timeoutMs });
     if (power === 'on') found.signs.push(`its fence device reports on (${device.where})`);
-    if (power === 'unknown') found.unknown.push(`${device.where}: ${text}`);
+    if (power === 'unknown') found.unknown.push(`the power status: ${device.where}: ${text}`);
   }));
 }
 
@@ -112,20 +129,24 @@ Promise<void> {
   }
 
   const later = await readRecords(mount);
-  for (const { nr, writeNr } of slots) {
-    if (later.slots.find((slot) => slot.nr === nr)?.writeNr === writeNr) continue;
+  for (const { nr, rid, writeNr } of slots) {
+    const now = later.slots.find((slot) => slot.nr === nr);
+    if (now?.writeNr === writeNr) continue;
+
+    // Another rid is that of a mount after a reboot.
+    if (now?.rid === rid) found.liveRids.add(rid);
     found.signs.push(`it writes to the quorum block of slot ${nr} on ${mount.metaDevice}`);
   }
 }
 
-async function probeConnections({ clock }: Env, volume: VolumeRecords, found: Evidence):
-Promise<void> {
+async function probeConnections({ clock }: Env, volume: VolumeRecords, waitSec: number,
+  found: Evidence): Promise<void> {
   for (let waitedSec = 0; ; waitedSec++) {
     const all = await connectedRids(volume);
     const connected = volume.mounts.filter(({ rid }) => all.has(rid));
     if (connected.length === 0) return;
 
-    if (found.signs.length > 0 || waitedSec === DISCONNECT_WAIT_SEC) {
+    if (found.signs.length > 0 || waitedSec === waitSec) {
       for (const { rid } of connected) {
         found.liveRids.add(rid);
         found.signs.push(`its mount ${rid} is connected to the cluster`);
@@ -136,9 +157,20 @@ Promise<void> {
   }
 }
 
-/** @param setup null without a usable configuration @throws EIO if a metadata device fails */
+/** The request for a corrupt quorum block stands for any mount in the slot. */
+function liveSlotRids({ mounts }: VolumeRecords, { liveRids }: Evidence): string[] {
+  return mounts.filter(({ isSlot, addr }) => isSlot === true &&
+    mounts.some((mount) => mount.addr === addr && liveRids.has(mount.rid))).map(({ rid }) => rid);
+}
+
+/**
+ * @param setup null to ask no fence device
+ * @param disconnectWaitSec how long a mount may still count as connected
+ * @throws EIO if a metadata device or a local mount fails
+ */
 export async function findLifeSigns(env: Env, addrs: readonly number[],
-  volumes: readonly VolumeRecords[], setup: FenceSetup | null): Promise<Evidence> {
+  volumes: readonly VolumeRecords[], setup: FenceSetup | null,
+  disconnectWaitSec = DISCONNECT_WAIT_SEC): Promise<Evidence> {
   const found: Evidence = { signs: [], liveRids: new Set(), unknown: [] };
 
   await Promise.all([
@@ -146,7 +178,8 @@ export async function findLifeSigns(env: Env, addrs: readonly number[],
     ...volumes.map((volume) => probeDevice(volume, found)),
     ...setup === null ? [] : [probePower(env, addrs, setup, found)],
   ]);
-  await Promise.all(volumes.map((volume) => probeConnections(env, volume, found)));
+  await Promise.all(volumes.map((v) => probeConnections(env, v, disconnectWaitSec, found)));
+  for (const rid of volumes.flatMap((v) => liveSlotRids(v, found))) found.liveRids.add(rid);
 
   return { ...found, signs: [...new Set(found.signs)].sort() };
 }

@@ -20,11 +20,11 @@ import { isMarkedRid } from '../../net/rid_mark.js';
 import type { FenceRecord } from '../../observe/archive/state_dir.js';
 import { STATE_FILE, fenceRecordOf } from '../../observe/archive/state_dir.js';
 import { ARC, decodeJson } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { slotRid } from '../../server/fence.js';
 import type { MountedClient } from '../../server/mounted_clients.js';
 import { readMountedClients } from '../../server/mounted_clients.js';
-import { leadersToFence, presentSlots, quorumEvent, readQuorumBlock } from
+import { leadersToFence, presentSlots, quorumEvent, readQuorumBlockOrError } from
   '../../server/quorum/quorum_block.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { hex16 } from '../../util/text.js';
@@ -57,6 +57,7 @@ Promise<Map<number, FenceRecord>> {
 }
 
 export interface RecordedMounts {
+  fsid: string;
   /** All that a leader can ask to fence. `isSlot` stands for a corrupt quorum block's mount. */
   mounts: { rid: string; addr: number; isSlot?: true }[];
   /** The last mount of each slot; `writeNr` is null for a corrupt quorum block. */
@@ -92,12 +93,15 @@ export async function addrsWithoutSlot(env: Env, meta: string): Promise<number[]
 export function recordedMounts(env: Env, meta: string): Promise<RecordedMounts> {
   return withDevice(env, forReading(meta), async (device) => {
     const { sb, clients } = await readClients(env, device);
-    const slots = await Promise.all(presentSlots(sb.qconf).map(async (slot) =>
-      ({ ...slot, block: await readQuorumBlock(device, slot.nr, sb.hdr.fsid).catch(() => null) })));
+    const slots = await Promise.all(presentSlots(sb.qconf).map(async (slot) => {
+      const block = await readQuorumBlockOrError(device, slot.nr, sb.hdr.fsid);
+      return { ...slot, block: block instanceof ScoutfsError ? null : block };
+    }));
     const blocks = slots.flatMap(({ nr, block }) => (block === null ? [] : { slot: nr, block }));
     const leaders = leadersToFence(blocks, Infinity, 0n);
 
     return {
+      fsid: hex16(sb.hdr.fsid),
       mounts: [
         ...clients.map(({ rid, addr }) => ({ rid: hex16(rid), addr: addr.addr })),
         ...slots.flatMap(({ nr, at: { addr }, block }) => (block === null
@@ -114,12 +118,19 @@ export function recordedMounts(env: Env, meta: string): Promise<RecordedMounts> 
   });
 }
 
-/** The mounts that reply to a question in the probe block, which is all that this writes. */
+/**
+ * The mounts that reply to a question in the probe block, which is all that this writes. One probe
+ * asks them all, because concurrent probes overwrite each other's questions.
+ */
 export function answeringMounts(env: Env, meta: string, rids: readonly string[]):
 Promise<string[]> {
   return withDevice(env, { path: meta, opts: {} }, async (device) => {
-    const areSilent = await Promise.all(rids.map((rid) =>
-      new MountProbe(env, device, [BigInt(`0x${rid}`)]).staysSilent(REPLY_WAIT_MS)));
-    return rids.filter((_, i) => areSilent[i] === false);
+    let silent = rids.map((rid) => BigInt(`0x${rid}`));
+    while (silent.length > 0) {
+      const probe = new MountProbe(env, device, silent);
+      if (await probe.staysSilent(REPLY_WAIT_MS)) break;
+      silent = silent.filter((rid) => !probe.answered.includes(rid));
+    }
+    return rids.filter((rid) => !silent.includes(BigInt(`0x${rid}`)));
   });
 }
