@@ -73,9 +73,9 @@ t.test('a working device is asked for its status at the start and hourly', async
 
 t.test('a failed device is retried rarely, and a repair ends the finding', async (t) => {
   const s = setUp(t, 'expired');
-  await s.run(25);
+  await s.run(70);
   t.match(s.doctor(), /^warning .*10\.0\.0\.2.*table: line 1: .*Unable to log in$/);
-  t.equal(s.calls().length, 4, 'at once, after a minute, and then every ten');
+  t.equal(s.calls().length, 3, 'at once, after a minute, and then hourly');
 
   s.reload('valid');
   await s.run(1);
@@ -84,7 +84,7 @@ t.test('a failed device is retried rarely, and a repair ends the finding', async
   s.reload('wrong');
   await s.run(5);
   fs.writeFileSync(join(s.dir, 'repaired'), '');
-  await s.run(10);
+  await s.run(60);
   t.equal(s.doctor(), '', 'a repaired device');
 });
 

@@ -3,8 +3,8 @@
  *
  * Invariants
  *   - no fence request waits for a test: a request cancels the tests, and none starts beside one
- *   - a device that keeps failing is asked rarely, because a BMC locks an account after a few
- *     failed logins in a short time
+ *   - a failed test is retried only once before the next hour. A BMC locks an account after a few
+ *     consecutive failed logins, so one member's outdated password would lock out all members.
  */
 import { setMaxListeners } from 'node:events';
 import type { Env } from '../../env/env.js';
@@ -14,8 +14,7 @@ import type { FenceSetup } from './jobs.js';
 
 export const TEST_INTERVAL_MS = 3_600_000;
 /** After the first failure, as when the network is not up yet, and after a cancelled test. */
-const FIRST_RETRY_MS = 60_000;
-const RETRY_MS = 600_000;
+const RETRY_MS = 60_000;
 
 export interface DeviceWatchDeps {
   env: Pick<Env, 'clock' | 'net' | 'random'>;
@@ -69,7 +68,7 @@ export class DeviceWatch {
     }
 
     for (const device of untested) {
-      this.plan(device, FIRST_RETRY_MS, this.schedule.get(device)?.hasFailed === true);
+      this.plan(device, RETRY_MS, this.schedule.get(device)?.hasFailed === true);
     }
   }
 
@@ -82,7 +81,7 @@ export class DeviceWatch {
     }
 
     if (!hadFailed) this.d.err(`warning: ${device.where}: ${failure}`);
-    this.plan(device, hadFailed ? RETRY_MS : FIRST_RETRY_MS, true);
+    this.plan(device, hadFailed ? TEST_INTERVAL_MS : RETRY_MS, true);
   }
 
   /** Up to a tenth early, so that members that booted together do not keep asking together. */
