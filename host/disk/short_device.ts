@@ -7,6 +7,7 @@
 import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 
+export const RESCAN_ADVICE = 'if the volume has grown, rescan the device on this host';
 export const RESCAN_COMMANDS = 'SCSI: echo 1 > /sys/block/DISK/device/rescan; ' +
   'multipath: that for every path, then multipathd resize map NAME; ' +
   'NVMe: nvme ns-rescan /dev/nvmeN; loop: losetup -c DEVICE';
@@ -17,7 +18,7 @@ export const RESCAN_COMMANDS = 'SCSI: echo 1 > /sys/block/DISK/device/rescan; ' 
  */
 export function shortDeviceAdvice(dev: Pick<Device, 'isBlockDevice' | 'path'>): string {
   return dev.isBlockDevice || /^\/dev\/(?!shm\/)/.test(dev.path)
-    ? `if the volume has grown, rescan the device on this host (${RESCAN_COMMANDS})`
+    ? `${RESCAN_ADVICE} (${RESCAN_COMMANDS})`
     : 'check that the image file is complete';
 }
 

@@ -5,8 +5,10 @@ import t from 'tap';
 import { isUnexplained } from '../../host/admin/doctor/causes.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
 import { recoveryPoints, summaryText } from '../../host/admin/doctor/verdict.js';
+import { shortDeviceAdvice } from '../../host/disk/short_device.js';
 import type { Host } from './watch_host.js';
-import { DUMP_FAILED, NOT_UPLOADED, Timer, check, down } from './watch_host.js';
+import { DUMP_FAILED, NOT_UPLOADED, Timer, UNMOUNTED, check, down, members } from
+  './watch_host.js';
 
 const LOCK_WAIT = 'lock secs_since 40.0 start 16\n';
 const NO_LEADER = 'server secs_since 40.0 no server\n';
@@ -26,6 +28,9 @@ async function shown(host: Host): Promise<string[]> {
     .map((f) => `${f.check}/${f.id}`);
 }
 
+const FSTAB = '/dev/d /mnt/a scoutfs metadev_path=/dev/m,_netdev 0 0\n';
+const SHORT: Host = { devices: { fault: 'too small', shortDevice: '/m.img' } };
+const RESCAN = shortDeviceAdvice({ isBlockDevice: true, path: '/dev/m' });
 const BLOCKED = { ...DUMP_FAILED, ...cluster('link up', 'link down', NO_LEADER + LOCK_WAIT) };
 
 t.test('each fault gives one finding', async (t) => {
@@ -37,6 +42,8 @@ t.test('each fault gives one finding', async (t) => {
       'archive targets/down'],
     [{ space: space(5), control: { 'debug/pending': 'space secs_since 40.0 ino 5\n' } },
       'space/low:data'],
+    [{ ...SHORT, control: { 'debug/pending': `commit secs_since 40.0 ${RESCAN}\n` } },
+      'devices/short:/m.img'],
   ];
 
   for (const [host, cause] of faults) {
@@ -45,13 +52,55 @@ t.test('each fault gives one finding', async (t) => {
   }
 });
 
+t.test('a missing mount explains failed and overdue dumps', async (t) => {
+  const host = { ...UNMOUNTED, ...DUMP_FAILED, days: 3, runs: { dump: null },
+    files: { '/etc/fstab': FSTAB } };
+  t.match((await check(host)).findings.find((f) => f.check === 'fstab')?.explains, ['last dump']);
+  t.strictSame(await shown(host), ['helpers/missing', 'fstab/unmounted']);
+});
+
 t.test('the advice is a complete command', async (t) => {
   const { findings } = await check(BLOCKED);
   t.match(findings.find((f) => f.check === 'fencing')?.advice,
     /run on this host: scoutfs fenced --confirm-off 192\.0\.2\.3$/);
 });
 
+t.test('the command that needs --force covers no other host', async (t) => {
+  const request = Object.entries({ rid: '9', ipv4_addr: '127.0.0.1', fenced: '0', error: '0' })
+    .map(([name, text]) => [`fence/0000000000000009/${name}`, text] as const);
+  const adviceOf = async ({ control }: Host): Promise<string | undefined> =>
+    (await check({ control: { ...control, ...Object.fromEntries(request) } }))
+      .findings.find((f) => f.check === 'fencing')?.advice;
+
+  t.match(await adviceOf(cluster('link up', 'link up', '')), /-off 127\.0\.0\.1 --force$/);
+  t.match(await adviceOf(BLOCKED), /-off 192\.0\.2\.3$/);
+});
+
+t.test('a follower names the host that knows what a lock waits for', async (t) => {
+  const { control } = members('begun');
+  const { findings } = await check({ control: { ...control, 'debug/pending': LOCK_WAIT } });
+  t.match(findings.find((f) => f.check === 'waits')?.advice,
+    "on the leader's host, 10.0.0.1, run scoutfs doctor");
+});
+
+t.test('a failure of fencing is reported after the cluster has continued', async (t) => {
+  const line = { level: 'error', time: 'then', text: 'the fence agent failed for mount 9' } as const;
+  const { findings } =
+    await check({ logs: [{ path: '/log', sizeBytes: 1, text: '', lines: [line] }] });
+  t.match(findings.filter(needsAttention), [{ check: 'logs', advice: 'fenced --check' }]);
+});
+
 t.test('an independent problem stays', async (t) => {
+  for (const text of ['slot 2 (192.0.2.3:1): it has another cluster key',
+    'the quorum member thread is not responding', 'our server failed: corruption',
+    'not taking part in elections until this is fixed: EIO',
+    'no leader, and the network of its own address is down: not standing for election']) {
+    t.strictSame(await shown(cluster('link up', 'link down', `member secs_since 40.0 ${text}\n`)),
+      ['waits/long_wait:member', 'fencing/unfenced'], text);
+  }
+  t.strictSame(await shown({ ...SHORT, control: { 'debug/pending': LOCK_WAIT } }),
+    ['devices/short:/m.img', 'waits/long_wait:lock']);
+
   const device = cluster('link up', 'link down', `${LOCK_WAIT}device secs_since 40.0 write\n`);
   t.strictSame(await shown(device), ['waits/long_wait:device', 'fencing/unfenced']);
 

@@ -46,6 +46,7 @@ const RULES: readonly Rule[] = [
     symptoms: [...LOST_HOST, /^fence agent\/(device:|unlisted$|not_running$)/] },
   { cause: /^members\/no_quorum$/, isVolumeWide: true,
     symptoms: [...LOST_HOST, /^members\/down$/] },
+  { cause: /^devices\/short:/, isVolumeWide: true, symptoms: [/^waits\/long_wait:rescan$/] },
   { cause: /^space\/low:data$/, isVolumeWide: true, symptoms: [/^waits\/space$/] },
   { cause: /^space\/low:metadata$/, isVolumeWide: true,
     symptoms: [/^archive agent\/failing_tasks$/, /^archive copies\/(uncopied|unrecoverable)$/] },

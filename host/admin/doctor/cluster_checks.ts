@@ -17,6 +17,7 @@ import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
 import { asCause, hostOf, note, problem, warning } from './finding.js';
 import { missingLineAdvice, unlistedHosts } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
+import { RESCAN_ADVICE } from '../../disk/short_device.js';
 import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 
 /** Heartbeats come ten times a second. */
@@ -214,8 +215,8 @@ const daemons: Check = {
 /** What to do about a wait, by its kind. */
 const WAIT_ADVICE: Readonly<Record<string, string>> = {
   server: 'run scoutfs cluster to see why there is no leader',
-  request: 'run scoutfs cluster on the leader\'s host to see what the leader is waiting for',
-  lock: 'run scoutfs cluster on the leader\'s host to see which mount holds the lock',
+  request: 'run scoutfs cluster to see what the leader is waiting for',
+  lock: 'run scoutfs cluster to see which mount holds the lock',
   lock_request: 'resume or unmount the mount that holds the lock',
   drain: 'other mounts need this lock: resolve any wait for a device or the leader; a drain ' +
     'that stays stuck aborts this mount after drain_timeout_ms',
@@ -231,30 +232,47 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
 /** The kinds of waits that a failed host prolongs until it is fenced. */
 const WAITS_FOR_FENCING = ['lock', 'request', 'server'];
 
-/** A lock holder that has failed can be neither resumed nor unmounted. */
-function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): string | undefined {
+/** Only the leader knows the holders of locks, and the failed hosts that have no slot. */
+function leaderAdvice(leader: Cluster['leader'], advice: string): string {
+  return `on the leader's host${leader === null ? '' : `, ${hostOf(leader.address)}`}, run ` +
+    `scoutfs doctor to see whether a host has failed, and ${advice}`;
+}
+
+function waitAdvice(clusters: readonly Cluster[], wait: ClusterWait): string {
+  const { kind, text } = wait;
+  const advice = WAIT_ADVICE[kind] ?? '';
+  const own = clusters.find(({ waiting }) => waiting.includes(wait));
+  if (['lock', 'request'].includes(kind) && own?.mounts === null) {
+    return leaderAdvice(own.leader, advice);
+  }
+
+  // A lock holder that has failed can be neither resumed nor unmounted.
   const holders = / waits_for ([\w,]+)$/.exec(text)?.[1]?.split(',') ?? [];
   const failed = clusters.flatMap((c) => c.mounts ?? [])
     .find((m) => holders.includes(m.rid) && m.state === 'fencing');
-  return failed === undefined ? WAIT_ADVICE[kind] : `mount ${failed.rid} has failed, and holds ` +
+  return failed === undefined ? advice : `mount ${failed.rid} has failed, and holds ` +
     'the lock until it is fenced and reclaimed; see the other findings';
 }
 
-/** Tells the waits that a lost host explains from others of their kind. */
+/** A member waits for other members. Its other waits, such as a key mismatch, are causes. */
+const ELECTION_WAIT = /^(no leader, and too few|slot \d+ may be running|our server failed.*fence)/;
+
+/** Tells the waits that another finding explains from others of their kind. */
 function waitId({ clusters }: Facts, { ident, kind, text }: ClusterWait): string {
   const lacksLeader = clusters.flatMap((c) => c.waiting)
     .some((other) => other.ident === ident && other.kind === 'server');
   if (kind === 'drain' && lacksLeader) return 'long_wait:leaderless_drain';
 
-  const isOwnFault = /^(our server failed(?!.*fence)|this mount no longer)/.test(text);
-  return `long_wait:${kind === 'member' && !isOwnFault ? 'election' : kind}`;
+  if (text.includes(RESCAN_ADVICE)) return 'long_wait:rescan';
+
+  return `long_wait:${kind === 'member' && ELECTION_WAIT.test(text) ? 'election' : kind}`;
 }
 
 /** A follower cannot tell whether a host without a slot has failed, so it names the candidates. */
 function longWait(f: Facts, wait: ClusterWait): Finding {
   const { mountPoint, kind, secs, text } = wait;
   const waited = `has waited for ${kind.replace('_', ' ')} for ${Math.floor(secs)} s`;
-  const advice = waitAdvice(f.clusters, wait) ?? '';
+  const advice = waitAdvice(f.clusters, wait);
   const id = waitId(f, wait);
 
   const unlisted = WAITS_FOR_FENCING.includes(kind) ? unlistedHosts(f, mountPoint) : [];

@@ -6,7 +6,7 @@
  */
 import { basename } from 'node:path';
 import { UNITS } from '../../disk/block.js';
-import { RESCAN_COMMANDS, shortDeviceAdvice } from '../../disk/short_device.js';
+import { RESCAN_ADVICE, RESCAN_COMMANDS, shortDeviceAdvice } from '../../disk/short_device.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
@@ -83,7 +83,8 @@ function rescanCommands(system: SystemFiles, { path, majMin }: DeviceProbe): str
   return rescan(own) ?? RESCAN_COMMANDS;
 }
 
-function badSuper(system: SystemFiles, { meta, data, fault, shortDevice }: VolumeFacts): Finding[] {
+function badSuper(system: SystemFiles, { meta, data, fault, shortDevice, mounts }: VolumeFacts):
+Finding[] {
   if (fault === null) return [];
 
   const repair = 'unmount everywhere and run scoutfs repair META-DEVICE DATA-DEVICE';
@@ -95,9 +96,10 @@ function badSuper(system: SystemFiles, { meta, data, fault, shortDevice }: Volum
 
   const isBlockDevice = short.kind === 'block';
   const advice = shortDeviceAdvice({ isBlockDevice, path: short.path });
-  return [problem(`short:${short.path}`, '', fault.replace(`; ${advice}`, ''), isBlockDevice
-    ? `if the volume has grown, rescan the device on this host: ${rescanCommands(system, short)}`
-    : `${advice}; if its end is lost, ${repair}`)];
+  const finding = problem(`short:${short.path}`, '', fault.replace(`; ${advice}`, ''), isBlockDevice
+    ? `${RESCAN_ADVICE}: ${rescanCommands(system, short)}`
+    : `${advice}; if its end is lost, ${repair}`);
+  return [{ ...finding, mount_points: mounts.map(({ mount }) => mount.mountPoint) }];
 }
 
 const whole = (f: Facts): boolean => f.volumes.some((v) => v.sb !== null);

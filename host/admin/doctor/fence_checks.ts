@@ -116,12 +116,14 @@ function unfenced(f: Facts, c: Cluster): Finding[] {
   const text = `the cluster waits for the fencing of ${hosts.join(', ')}, so operations can ` +
     `block: ${joined(causes.map((cause) => cause.text)) || 'this host has seen no attempt fail'}`;
 
-  const isLocal = hosts.some((host) => isLocalAddr(parseIpv4(host)));
+  // This host needs --force, which must not extend to the others.
+  const remote = hosts.filter((host) => !isLocalAddr(parseIpv4(host)));
+  const isLocal = remote.length === 0;
   const remedy = joined(causes.map((cause) => cause.remedy));
   const advice = `${remedy === '' ? 'if this lasts for over a minute,' : `${remedy}; or`} ${isLocal
     ? 'make sure that the mount is dead' : 'disconnect the failed host from power or storage'
-  }, and then run on ${placeOf(c, hosts)}: scoutfs fenced --confirm-off ${hosts.join()}${
-    isLocal ? ' --force' : ''}`;
+  }, and then run on ${placeOf(c, hosts)}: scoutfs fenced --confirm-off ${
+    isLocal ? `${hosts.join()} --force` : remote.join()}`;
 
   const isBlocking = causes.length > 0 || lostMembers(f, c).length > 0 ||
     c.waiting.some(({ kind, secs }) => kind.startsWith('lock') && secs >= RECOVERY_SEC);

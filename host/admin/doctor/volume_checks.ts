@@ -288,6 +288,9 @@ function firstLine(text: string): string {
 const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
 const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced within/;
+/** The error is reported after the cluster has continued, because a fence program has no test. */
+const FENCE_ADVICE = 'make sure that fencing works before the next host fails (for fence ' +
+  'devices, run scoutfs fenced --check); this warning ends 24 hours after the last error';
 
 /** A scrub does not read sync logs, which are in free blocks. */
 function corruptionAdvice(message: string): string {
@@ -312,11 +315,11 @@ const logs: Check = {
     const kinds = kindsOf(lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l)));
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
       const isCorrupt = CORRUPTION.test(last.text);
-      const id = FENCE_ERROR.test(last.text) ? 'fence_error' : 'error';
-      found.push((isCorrupt ? problem : warning)(id, path,
+      const isFenceError = FENCE_ERROR.test(last.text);
+      found.push((isCorrupt ? problem : warning)(isFenceError ? 'fence_error' : 'error', path,
         `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-        isCorrupt ? corruptionAdvice(last.text) : ''));
+        isCorrupt ? corruptionAdvice(last.text) : isFenceError ? FENCE_ADVICE : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
     if (more > 0) {
