@@ -58,7 +58,8 @@ t.test('one host', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   t.match(output, '/mnt/archive is ready');
   t.match(await host.run('findmnt --fstab -no OPTIONS /mnt/archive'), ',capacity=1P,data_wait=hard,');
   t.notMatch(await host.run(setup), '[1/', 'a second run has nothing to do');
-  t.match(await host.run('scoutfs doctor || :'), /^ok +setup /m, 'doctor agrees');
+  t.match(await host.run('scoutfs doctor || :'), /^note +setup .*no notifications(?![^]*^\w+ +setup )/m,
+    'doctor misses only the notifications');
   // The faults below would fail its service on a slow machine.
   await host.run('systemctl mask --now scoutfs-doctor.timer');
   t.notMatch(output + await host.run('journalctl; cat /var/log/scoutfs/*'), new RegExp(SECRETS));
@@ -92,7 +93,7 @@ t.test('one host', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   t.equal(await host.run('cat /mnt/projects/file'), 'kept', 'a second volume, on images');
   t.equal(await host.run(`umount /mnt/projects; scoutfs supervise --retry-mount /mnt/projects
     ls /mnt/projects; ${again.trim()} >&2`), '', 'the retry does not undo an unmount');
-  t.notMatch(await host.run(`${undo}\ncat /etc/fstab /proc/mounts; systemctl list-timers`),
+  t.notMatch(await host.run(`{ ${undo}\n} >&2; cat /etc/fstab /proc/mounts; systemctl list-timers`),
     /projects|meta\.img/, 'undone');
   await host.run(`echo SCOUTFS_FENCED_RUN=/bin/false >/etc/scoutfs/scoutfs-fenced.conf
     systemctl start scoutfs-fenced`);

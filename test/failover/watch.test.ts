@@ -16,7 +16,8 @@ const HEALTH_DIR = '/var/lib/scoutfs/health';
 const REPORT = '/run/scoutfs/f.*/archive_agent';
 const DAEMON = '$(cut -d " " -f 1 /run/scoutfs/.mounts/*/pid)';
 const SETUP = 'scoutfs setup /mnt/a';
-const HEALTHY = /^No problems found\./;
+/** The recovery point can follow a repair by minutes. */
+const HEALTHY = /^No problems found/;
 
 const timerEvery = (span: string): string => `cd /etc/systemd/system
   mkdir -p scoutfs-doctor.timer.d
