@@ -186,14 +186,21 @@ t.test('missing evidence is not silence', async (t) => {
   await t.rejects(refusal(), /does not hold the mounted volume/);
 });
 
-t.test('one live mount is found among many dead ones', async (t) => {
+t.test('one live mount is found among many dead ones on a slow device', async (t) => {
   newHost();
   const volume = await mountVolume(t);
   const dead = Array.from({ length: 60 }, (_, i) => hex16(BigInt(1000 + i)));
   volume.resume();
 
-  t.strictSame(await answeringMounts(realEnv, volume.meta, dead.toSpliced(30, 0, hex16(RID))),
-    [hex16(RID)]);
+  const openDevice: typeof realEnv.openDevice = async (path, options) => {
+    const device = await realEnv.openDevice(path, options);
+    const write = device.write.bind(device);
+    device.write = (...args) => realEnv.clock.sleep(100).then(() => write(...args));
+    return device;
+  };
+
+  const rids = [hex16(RID), ...dead];
+  t.strictSame(await answeringMounts({ ...realEnv, openDevice }, volume.meta, rids), [hex16(RID)]);
 });
 
 t.test('on a terminal, only yes confirms', { skip: process.geteuid?.() !== 0 && 'needs root' },
