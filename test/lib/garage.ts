@@ -24,6 +24,8 @@ export interface Garage {
   bucket: string;
   region: string;
   keysFile: string;
+  /** Has all objects and their keys, uncompressed. */
+  dir: string;
   /** A target for a policy file, as a YAML flow mapping. */
   target(prefix: string): string;
   /** Runs the `garage` administration command. @returns its output */
@@ -121,7 +123,8 @@ export async function startGarage(): Promise<Garage> {
     throw e;
   }
   return {
-    endpoint, bucket: BUCKET, region: REGION, keysFile, admin, restart, stop, kill: () => kill(),
+    endpoint, bucket: BUCKET, region: REGION, keysFile, dir, admin, restart, stop,
+    kill: () => kill(),
     target: (prefix) => `{s3: "${endpoint}/${BUCKET}/${prefix}", region: ${REGION}, keys: ${
       JSON.stringify(keysFile)}}`,
   };

@@ -2,25 +2,19 @@
  * One host that boots systemd (machines.ts) and has the .deb installed. Its /dev/mapper is a
  * directory on this machine's disk, for image files.
  */
-import { spawn } from 'node:child_process';
-import { once } from 'node:events';
 import * as fs from 'node:fs';
-import { connect, createServer } from 'node:net';
 import { basename, join } from 'node:path';
-import { pipeline } from 'node:stream';
 import type { Test } from 'tap';
 import type { Machine, SystemMaker } from './machines.js';
 import { endMachines, makeMachines } from './machines.js';
 import { skipWithout } from './mounted.js';
 import { NetHosts, havePacketFilter, skipWithoutNetns } from './netns.js';
 import { buildPackage } from './packages.js';
+import { forwardPort } from './port_forward.js';
 import { tempDir } from './shared.js';
 import { skipWithoutSystemd } from './systemd.js';
 
 const WAIT_SEC = 90;
-const RELAY = `const [path, port] = process.argv.slice(1);
-net.createServer((c) => stream.pipeline(c, net.connect(path), c, () => {}))
-  .listen(port, '127.0.0.1', () => console.log());`;
 
 export function skipWithoutSingleHost(): false | string {
   return skipWithoutNetns() || skipWithoutSystemd() || skipWithout('apt-get') ||
@@ -87,17 +81,7 @@ export class SingleHost {
   }
 
   /** Makes a port of this process's loopback interface reachable on the host's. */
-  async forward(port: number): Promise<void> {
-    const path = join(this.dir, `port${port}`);
-    const server = createServer((c) => {
-      pipeline(c, connect(port, '127.0.0.1'), c, () => undefined);
-    }).listen(path);
-    const relay = spawn('setpriv', ['--pdeathsig', 'KILL', ...this.net.hosts[0]?.prefix ?? [],
-      process.execPath, '-e', RELAY, path, String(port)]);
-    this.t.teardown(() => {
-      relay.kill();
-      server.close();
-    });
-    await once(relay.stdout, 'data');
+  forward(port: number): Promise<void> {
+    return forwardPort(this.t, port, this.net.hosts, this.dir);
   }
 }
