@@ -66,17 +66,6 @@ void t.test('another volume accepts a file only if it has the same policy', asyn
   t.ok(await (await Scene.start(TWO)).with((ctx) => isOutdated(ctx, policy, origin)));
 });
 
-void t.test("an earlier setup's file is refused only if it may undo protection", async (t) => {
-  const s = await Scene.start(ONE);
-  const isRefused = (lines: string): Promise<boolean> =>
-    s.with((ctx) => isOutdated(ctx, fileOf(ONE + lines).policy, { base: null, copy: 'host' }));
-  t.notOk(await isRefused('keep: 7d'), 'the policy has never changed');
-
-  await s.setPolicy(`${ONE}keep: 40d`);
-  t.ok(await isRefused('keep: 7d'));
-  t.notOk(await isRefused('keep: 50d'));
-});
-
 void t.test('a revision line is understood or refused', async (t) => {
   const printed = editableCopy(fileOf(ONE), random);
   const [line = ''] = printed.split('\n');

@@ -18,8 +18,7 @@ t.test('a later change is not undone, and plain text is reported', { skip }, asy
 
     # The file as release 0.5.0 has written it.
     sed -i '1c# After a change, store this file in the volume:' $OWN
-    fails store $OWN; says 'has no revision and may be outdated'; grep -x 'after: 1m' $OWN
-
-    sed -i 1d $OWN; store $OWN; says '^less protection: target second .* is removed'
+    store $OWN; says 'warning: this file has no revision and reduces protection'
+    says '^less protection: target second .* is removed'
     fails store new; says outdated`);
 });

@@ -1,14 +1,12 @@
 /**
  * Reads a policy file, checks it against the volume, and prepares its directory targets.
  */
-import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { hostname } from 'node:os';
-import { dirname, join, resolve } from 'node:path';
-import type { MountedVolume, Origin, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
+import { dirname, join } from 'node:path';
+import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  MARKER_KEY, POLICY_BYTES_MAX, State, hasOldHeader, keyFileWarnings, parsePolicy, policyWarnings,
-  readOrigin, readPolicy, unmaintainedLimits, withoutRevisionLine,
+  MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readOrigin,
+  readPolicy, unmaintainedLimits, withoutRevisionLine,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
@@ -26,14 +24,6 @@ import { checkFoldersRespond } from './hung_folders.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
-const HOST_POLICY = /^\/etc\/scoutfs\/[^/]+\/policy\.yaml$/;
-
-/** The file of an earlier `setup` asks to be stored, but nothing keeps it current. */
-function originOfHostFile(path: string, text: string): Origin | null {
-  if (!HOST_POLICY.test(resolve(path)) || !hasOldHeader(text)) return null;
-  return { base: null, copy: hash('sha256', `${hostname()}:${resolve(path)}`).slice(0, 12) };
-}
-
 /** `-` is standard input. @throws with line and column */
 export function readPolicyFile(path: string): PolicyFile {
   let bytes: Buffer;
@@ -50,7 +40,7 @@ export function readPolicyFile(path: string): PolicyFile {
       + "recover its archive with 'scoutfs archive rebuild -p MOUNT KIT'");
   }
 
-  const origin = readOrigin(text, printable(path)) ?? originOfHostFile(path, text);
+  const origin = readOrigin(text, printable(path));
   const file = readPolicy(bytes, printable(path));
   return origin === null ? file : { ...file, text: withoutRevisionLine(text), origin };
 }

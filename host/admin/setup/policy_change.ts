@@ -7,8 +7,8 @@
  */
 import type { MountedVolume, PolicyChange, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  Context, changeLine, checkPolicyChange, checksumWarnings, isOutdated, keepChange, keepInForce,
-  newTargets, policyChanges, recordSource, storePolicy, withPolicyLock,
+  Context, changeLine, checkPolicyChange, checksumWarnings, hasOldHeader, isOutdated, keepChange,
+  keepInForce, newTargets, policyChanges, recordSource, storePolicy, withPolicyLock,
 } from '../../archiver.js';
 import type { KeepChange } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
@@ -34,13 +34,23 @@ export async function outdatedText(ctx: Context, { policy, origin }: PolicyFile)
 Promise<string | null> {
   if (origin === undefined || !await isOutdated(ctx, policy, origin)) return null;
 
-  const [cause, line] = origin.base === null
-    ? ["this host's policy.yaml has no revision and may be outdated", 'first line']
-    : ["the file is outdated or another volume's", 'scoutfs-revision line'];
   const [first] = policyChanges(ctx.policy, policy);
-  return `${cause}, so it could undo a later change${first === undefined ? '' : ` (${first.text})`}`
-    + `: repeat your edit in a new copy from 'scoutfs archive policy', or delete the file's `
-    + `${line} to store it anyway`;
+  const example = first === undefined ? '' : ` (${first.text})`;
+  return `the file is outdated or another volume's, so it could undo a later change${example}: `
+    + "repeat your edit in a new copy from 'scoutfs archive policy', or delete the file's "
+    + 'scoutfs-revision line to store it anyway';
+}
+
+/** The file of an earlier `setup` asks to be stored, but nothing keeps it current. */
+export function warnOfOldFile({ text, origin }: PolicyFile, changes: readonly PolicyChange[],
+  io: ToolIo): string[] {
+  const isOld = origin === undefined && hasOldHeader(text);
+  if (!isOld || !changes.some((change) => change.reducesProtection)) return [];
+
+  const warning = 'this file has no revision and reduces protection, so it may undo a later '
+    + "change: check the list of changes, and from now on edit a copy from 'scoutfs archive policy'";
+  io.err(WARNING + warning);
+  return [warning];
 }
 
 /** Prints the findings of `setup` as warnings. @param present the targets in force */
@@ -87,6 +97,7 @@ export async function changePolicy(ctx: Context, volume: MountedVolume, file: Po
   const shorterKeep = await keepChange(ctx, policy.keepMs);
 
   const changes = printChanges(ctx, file, io);
+  warnings.push(...warnOfOldFile(file, changes, io));
   warnings.push(...await warnOfTargets(volume, file, ctx.policy.targets, io));
 
   await withPolicyLock(ctx, async () => {

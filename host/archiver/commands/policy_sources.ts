@@ -7,9 +7,8 @@
  *
  * Invariant: without its record, a file is judged by the policy that it was printed from.
  */
-import { policyChanges } from '../policy/changes.js';
 import type { Policy } from '../policy/policy.js';
-import { digestOf, nextRevision } from '../policy/revision.js';
+import { digestOf } from '../policy/revision.js';
 import type { Origin } from '../policy/revision_line.js';
 import { STATE } from '../state/keys.js';
 import type { State } from '../state/state.js';
@@ -23,11 +22,7 @@ export async function isOutdated(ctx: Context, next: Policy, origin: Origin): Pr
 
   const sources = await ctx.state.get(STATE.sources);
   const seen = sources?.files.find(([copy]) => copy === origin.copy)?.[1] ?? origin.base;
-  if (seen !== null) return seen !== present;
-
-  // Such a file may well be current, so it is refused only where the doubt is dangerous.
-  const isFirstPolicy = ctx.policyRevision === nextRevision(0, ctx.archive.created);
-  return !isFirstPolicy && policyChanges(ctx.policy, next).some((each) => each.reducesProtection);
+  return seen !== present;
 }
 
 /** Records that the volume's policy comes from that file. */

@@ -26,8 +26,8 @@ const OLD_HEADER =
   /^# After a change, store this file in the volume:\n(?:# +scoutfs archive policy -p .*\n)?/m;
 
 export interface Origin {
-  /** The digest of the policy that was printed; null if that is unknown. */
-  base: string | null;
+  /** The digest of the policy that was printed. */
+  base: string;
   copy: string;
 }
 

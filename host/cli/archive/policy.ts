@@ -5,7 +5,7 @@
 import { effectsOf } from '../../admin/archive/effects.js';
 import { checkPolicyFile, readPolicyFile } from '../../admin/archive/policy_file.js';
 import { keepChangeText } from '../../admin/operations/keep_text.js';
-import { changePolicy, outdatedText, printChanges, warnOfTargets }
+import { changePolicy, outdatedText, printChanges, warnOfOldFile, warnOfTargets }
   from '../../admin/setup/policy_change.js';
 import {
   Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText, withoutRevisionLine,
@@ -26,6 +26,7 @@ Promise<number> {
     return null;
   });
   const changes = ctx === null ? [] : printChanges(ctx, file, io);
+  warnings.push(...warnOfOldFile(file, changes, io));
   warnings.push(...await warnOfTargets(volume, file, ctx?.policy.targets ?? [], io));
 
   const outdated = ctx && await outdatedText(ctx, file);
