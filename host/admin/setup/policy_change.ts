@@ -48,7 +48,7 @@ export function warnOfOldFile({ text, origin }: PolicyFile, changes: readonly Po
   if (!isOld || !changes.some((change) => change.reducesProtection)) return [];
 
   const warning = 'this file has no revision and reduces protection, so it may undo a later '
-    + "change: check the list of changes, and from now on edit a copy from 'scoutfs archive policy'";
+    + "change: check the changes, and from now on edit a copy from 'scoutfs archive policy'";
   io.err(WARNING + warning);
   return [warning];
 }
