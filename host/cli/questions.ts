@@ -17,8 +17,10 @@ export async function prompt(io: CommandIo, question: string): Promise<string> {
   return answer.done === true ? '' : answer.value.trim().toLowerCase();
 }
 
-export async function confirm(args: Args, io: CommandIo): Promise<void> {
+/** @param state what a cancellation leaves */
+export async function confirm(args: Args, io: CommandIo, state = 'nothing was changed'):
+Promise<void> {
   if (args.flag('yes') || !isInteractive(io)) return;
   if (/^y(es)?$/.test(await prompt(io, 'Continue? [y/N]'))) return;
-  refuse('cancelled; nothing was changed');
+  refuse(`cancelled; ${state}`);
 }

@@ -51,17 +51,18 @@ Promise<number> {
   return 0;
 }
 
-/** @returns false after a dry run that cannot plan any further */
+/** @returns whether there were any; a dry run then cannot plan any further */
 export async function setLeftoversAside(s: Setup, io: CommandIo, warnings: readonly string[]):
 Promise<boolean> {
   const steps = await planLeftovers(s);
-  if (steps.length === 0) return true;
+  if (steps.length === 0) return false;
 
   io.out('An earlier volume has left its keys or its policy. The new volume gets its own.');
   await carryOut(s, io, steps, []);
   io.out('');
-  if (!s.args.flag('dry-run')) return true;
 
-  report(s, io, steps, warnings, [`${DRY_RUN_TEXT} The new volume is planned after these steps.`]);
-  return false;
+  if (s.args.flag('dry-run')) {
+    report(s, io, steps, warnings, [`${DRY_RUN_TEXT} The new volume's plan follows these steps.`]);
+  }
+  return true;
 }

@@ -27,10 +27,14 @@ if [ -n "$mounts" ]; then
 fi`;
 /** False for 0.4.0 and earlier. Builds between releases have the version of the last one. */
 const USES_INSTALLATIONS = `grep -qs ${INSTALLATIONS} /usr/bin/scoutfs`;
-/** One command for each daemon, without bind mounts. mountinfo has octal escapes. */
+/** Makes a shell word of $dir, which has the octal escapes of mountinfo and fstab. */
+const QUOTE_DIR = String.raw`case $dir in *[!A-Za-z0-9/._-]*)
+  dir="\$'$(env echo "$dir" | sed "s/'/\\\\047/g")'" ;;
+esac`;
+/** One command for each daemon, without bind mounts. */
 const PRINT_RESTARTS = String.raw`${MOUNTS} | sort -s -u -k 3,3 | cut -d ' ' -f 5 |
 while read -r dir; do
-  case $dir in *[!A-Za-z0-9/._-]*) dir="\$'$(env echo "$dir" | sed "s/'/\\\\047/g")'" ;; esac
+  ${QUOTE_DIR}
   env echo "scoutfs: to finish the upgrade, run: scoutfs restart $dir"
 done`;
 
@@ -41,17 +45,26 @@ const SETUP_DIRS = String.raw`sed -En '/${SETUP_LINE}/ s/^\s*\S+\s+(\S+).*/\1/p'
 /** An installation from npm, or upstream's module, can still mount the volumes. */
 const HAS_OTHER_DRIVER = '[ -e /sbin/mount.scoutfs ] || modinfo scoutfs >/dev/null 2>&1';
 
+/** sed renames a new file over the old one, but does not flush it. */
+const editFstab = (script, report) => `if sed -Ei --follow-symlinks '${script}' /etc/fstab; then
+  sync /etc/fstab || :
+  echo ${report.map((words) => `"${words}"`).join(' ')} >&2
+else
+  echo "scoutfs: /etc/fstab was not changed: remove the lines of the volumes before a reboot" >&2
+fi`;
+
 const ADVISE_REMOVE = `if ${MOUNTS} >/dev/null; then
   ${SETUP_DIRS} 2>/dev/null | while read -r dir; do
+    ${QUOTE_DIR}
     env echo "scoutfs: to undo the setup too, run first: scoutfs setup --remove $dir" >&2
   done
 fi`;
 /** Without its helper the mount fails, and without nofail so does the boot. */
 const KEEP_BOOTABLE = String.raw`if ${HAS_OTHER_DRIVER}; then :
 elif grep -qsE '${VOLUME_LINE}' /etc/fstab; then
-  sed -Ei --follow-symlinks '/[[:space:],]nofail\b/! s/${VOLUME_LINE}\S+/&,nofail/' /etc/fstab || :
-  echo "scoutfs: /etc/fstab still has volumes, with nofail. To undo their setup, install the" \
-    "package again, and run: scoutfs setup --remove MOUNT-POINT" >&2
+  ${editFstab(String.raw`/[[:space:],]nofail\b/! s/${VOLUME_LINE}\S+/&,nofail/`, [
+    'scoutfs: /etc/fstab still has volumes, with nofail. To undo their setup, install the package',
+    'again, and run: scoutfs setup --remove MOUNT-POINT'])}
 fi`;
 /** The program is gone by now, so this is the part of its removal that needs no checks. */
 const DISABLE_SETUP = String.raw`if ${HAS_OTHER_DRIVER}; then :
@@ -60,9 +73,9 @@ else
     ${SETUP_DIRS} | sed 's/\\/\\0/g' | while read -r dir; do
       dir=$(printf %b "$dir"); mountpoint -q "$dir" || chattr -i "$dir" 2>/dev/null || :
     done
-    sed -Ei --follow-symlinks '/${SETUP_LINE}/ s/^\s*/#/' /etc/fstab || :
-    echo "scoutfs: the volumes are now comments in /etc/fstab. Their devices and archives, the" \
-      "keys in /etc/scoutfs and the dumps in /var/lib/scoutfs are kept." >&2
+    ${editFstab(String.raw`/${SETUP_LINE}/ s/^\s*/#/`, [
+    'scoutfs: the volumes are now comments in /etc/fstab. Their devices and archives, the keys in',
+    '/etc/scoutfs and the dumps in /var/lib/scoutfs are kept.'])}
   fi
   for dir in /etc/systemd/system/scoutfs-*.d; do
     rm -f "$dir/10-setup.conf"; rmdir "$dir" 2>/dev/null || :

@@ -24,7 +24,7 @@ AutoReqProv: no
 Requires: bash, coreutils, findutils, grep, sed, tar, util-linux
 Requires: libc.so.6(GLIBC_2.28)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)${
   node?.needsAtomic ? ', libatomic.so.1()(64bit)' : ''}
-Requires(pre,preun): coreutils, grep
+Requires(pre,preun,postun): coreutils, grep, sed
 ${node ? `Provides: bundled(nodejs) = ${process.versions.node}`
     : `Requires: nodejs >= 1:${nodeMin}`}
 Recommends: ca-certificates, logrotate

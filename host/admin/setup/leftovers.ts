@@ -1,8 +1,10 @@
 /**
  * Gives a new volume new keys where an earlier volume has left its own, as after a package purge.
  *
- * Invariant: the files of an unfinished setup stay, so that it can continue. They are told apart by
- * the cluster key and the setup record, which are written only after the volume is formatted.
+ * Invariants
+ *   - nothing moves before the new volume's options, devices and targets have passed their checks
+ *   - the files of an unfinished setup stay, so that it can continue. They are told apart by the
+ *     cluster key and the setup record, which are written only after the volume is formatted.
  */
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
@@ -11,6 +13,7 @@ import { readSafe } from '../../env/os/proc.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { shellWord } from '../../util/text.js';
 import { removeSetupRecord, setupRecordPath } from '../health_records.js';
+import { planHost } from './host_plan.js';
 import { checkMountPoint, keyPathOf } from './mount.js';
 import type { Setup, Step } from './plan.js';
 import { policyPathOf, refuse } from './plan.js';
@@ -24,6 +27,14 @@ const FILE_OPTIONS = ['policy', 's3-keys', 'ca', 'fence', 'notify'];
 function givenFiles({ args }: Setup): string[] {
   const paths = FILE_OPTIONS.flatMap((name) => args.values(name)).map((path) => resolve(path));
   return [...paths, ...args.values('options'), ...args.values('policy').map(readSafe)];
+}
+
+/** Plans the new volume as on a host without leftovers. @returns the test of its targets */
+async function checkNewVolume(s: Setup): Promise<Step[]> {
+  // No mount point has a directory with this name.
+  const { steps } = await planHost(
+    { ...s, configDir: `${s.configDir}+new`, notes: [], warn: () => undefined }, null);
+  return steps.filter(({ name }) => name === 'targets');
 }
 
 /** The plan of the new volume can be made only after these steps have run. */
@@ -43,15 +54,19 @@ export async function planLeftovers(s: Setup): Promise<Step[]> {
   if (!(await planVolume(s, devices, fstab)).isNew) return [];
 
   const others = await otherConfiguration(s);
-  if (args.flag('encrypt') && fs.existsSync(identity) && others.includes(identity)) {
-    refuse(`another volume of this host uses the encryption key ${identity}, so a new volume on ${
-      shellWord(dir)} cannot get its own: choose another mount point`);
+  const shared = [...args.flag('encrypt') ? [identity] : [], policyPathOf(s)]
+    .find((path) => fs.existsSync(path) && others.includes(path));
+  if (shared !== undefined) {
+    refuse(`another volume of this host uses ${shared}, so a new volume on ${shellWord(dir)} `
+      + 'cannot get its own: choose another mount point');
   }
 
   const used = [others, devices.meta, devices.data, ...givenFiles(s)].join('\n');
   const steps = [...hadVolume ? kitSteps(s) : [], ...configSteps(s, configDir, used)];
   // The record would make the files of this setup look like leftovers after an interruption.
-  const record: Step = { name: 'health_records', text: 'Forget the earlier volume', isDone: false,
-    run: () => { removeSetupRecord(dir); } };
-  return fs.existsSync(setupRecordPath(dir)) ? [...steps, record] : steps;
+  if (fs.existsSync(setupRecordPath(dir))) {
+    steps.push({ name: 'health_records', text: 'Forget the earlier volume', isDone: false,
+      run: () => { removeSetupRecord(dir); } });
+  }
+  return steps.length === 0 ? [] : [...await checkNewVolume(s), ...steps];
 }

@@ -1,7 +1,7 @@
 /**
  * The plan of `scoutfs setup --remove`, which undoes this host's setup of one volume.
  *
- *   unmount -> services -> fstab -> mount point -> what the last volume leaves -> keys
+ *   quorum -> unmount -> services -> fstab -> mount point -> what the last volume leaves -> keys
  *
  * Invariants
  *   - everything that can be refused is refused before the unmount, which is the first change
@@ -10,7 +10,7 @@
  *   - what volumes share stays until the host's last one is removed
  */
 import * as fs from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { mountOn } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { namesSafe, readSafe } from '../../env/os/proc.js';
@@ -29,7 +29,7 @@ import { keyPathOf, replaceFstab } from './mount.js';
 import { releaseMountPoint } from './mount_point.js';
 import type { Setup, Step } from './plan.js';
 import { policyPathOf, refuse } from './plan.js';
-import { checkMayLeave, retirementNote } from './remove/quorum.js';
+import { quorumSteps, retirementNote } from './remove/quorum.js';
 import { dumpStemsOf, hostUnitSteps, volumeUnitSteps } from './remove/units.js';
 import type { Volume } from './remove/volume.js';
 import {
@@ -42,8 +42,8 @@ import {
 } from './set_aside.js';
 import { planUpdatedbRemoval } from './updatedb.js';
 
-/** The files that setup can write before the policy. */
-const KEY_NAMES = ['archive.age', 's3.keys', 'ca.pem'];
+/** The keys and certificates that setup writes for targets. */
+const KEY_NAME = /\.(age|keys|pem)$/;
 /** A package installs its units elsewhere. */
 const INSTALLED_UNIT = '/usr/local/lib/systemd/system/scoutfs-archive@.service';
 
@@ -123,7 +123,7 @@ function recordsStep(s: Setup, fsid: string, others: readonly string[]): Step {
 function borrowedDirs(s: Setup): string[] {
   const named: string[] =
     readSafe(policyPathOf(s)).match(/\/etc\/scoutfs\/[\w.-]+\/[\w.-]+/g) ?? [];
-  const dirs = named.filter((path) => KEY_NAMES.includes(basename(path))).map(dirname);
+  const dirs = named.filter((path) => KEY_NAME.test(path)).map(dirname);
 
   return [...new Set(dirs)].filter((dir) => dir !== s.configDir &&
     namesSafe(dir).every((name) => named.includes(join(dir, name))));
@@ -174,9 +174,9 @@ function hasTraces(s: Setup): boolean {
   // Its directory would be /etc/scoutfs itself.
   if (s.dir === '/') return false;
 
-  const paths = [setupRecordPath(s.dir), stagingDirOf(s.configDir), policyPathOf(s), keyPathOf(s),
-    ...KEY_NAMES.map((name) => join(s.configDir, name))];
-  return paths.some(fs.existsSync) || dumpStemsOf(s.dir).length > 0;
+  const paths = [setupRecordPath(s.dir), stagingDirOf(s.configDir), policyPathOf(s), keyPathOf(s)];
+  return paths.some(fs.existsSync) || namesSafe(s.configDir).some((name) => KEY_NAME.test(name)) ||
+    dumpStemsOf(s.dir).length > 0;
 }
 
 /** @returns no steps if the mount point is not set up */
@@ -194,19 +194,19 @@ export async function planRemoval(s: Setup): Promise<Removal> {
   if (!isReused && (entry !== undefined || hasMount(dir))) checkNoDependents(s, otherLines);
   await checkResponsive(s);
 
-  // An interrupted run has moved the line to the keys.
-  const earlier = [...lines, ...readSafe(join(stagingDirOf(configDir), 'fstab')).split('\n')]
-    .map((line) => entryOf(line, dir)).find((e) => e !== undefined);
+  // An interrupted run has moved the lines to the keys. The newest volume has the last one.
+  const earlier = [...readSafe(join(stagingDirOf(configDir), 'fstab')).split('\n'), ...lines]
+    .map((line) => entryOf(line, dir)).findLast((e) => e !== undefined);
   const volume = await findVolume(s, entry ?? (hasMount(dir) ? undefined : earlier));
   const { devices, membership } = volume;
-  if (membership !== null && (entry !== undefined || hasMount(dir))) {
-    await checkMayLeave(s, membership);
-  }
+  const isMember = membership !== null && (entry !== undefined || hasMount(dir));
+  const quorum = isMember ? await quorumSteps(s, membership) : [];
   if (devices !== null) await warnOfUnarchived(s);
 
   const others = otherVolumeDirs(s);
   const isLast = others.length === 0;
-  const used = [await otherConfiguration(s), devices?.meta, devices?.data].join('\n');
+  const hasFiles = namesSafe(configDir).length > 0;
+  const used = [hasFiles ? await otherConfiguration(s) : '', devices?.meta, devices?.data].join();
   const fsid = volume.fsid ?? readSetupRecord(realSystem, dir)?.fsid ?? null;
   const shared = isLast ? [...await hostUnitSteps(s), ...planUpdatedbRemoval(s)] : [];
   const stagesFiles = lines.length > 0 || shared.some(({ name }) => name === 'fence_table');
@@ -218,7 +218,8 @@ export async function planRemoval(s: Setup): Promise<Removal> {
     } };
 
   return { notes: () => closingNotes(s, volume, fsid, isLast), steps: [
-    unmountStep(s, volume),
+    ...quorum,
+    unmountStep(s),
     ...await volumeUnitSteps(s, devices?.meta ?? null,
       otherLines.filter((e) => e.isScoutfs).map(metaDeviceOf)),
     fstabStep(s, lines),

@@ -11,21 +11,30 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
 import { timeText } from '../../env/clock.js';
+import { realPath } from '../../env/os/path_bytes.js';
 import { namesSafe, readSafe } from '../../env/os/proc.js';
+import { runBounded } from '../../env/os/run_with_timeout.js';
 import { listMounts } from '../../env/os/rundir.js';
 import { syncPath } from '../../env/os/whole_file.js';
-import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { programUrl } from '../../env/paths.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
+import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { CONFIG_DIR as TAPE_CONFIG_DIR } from '../../tape/config.js';
 import { FENCED_CONFIG_DEFAULT } from '../fencing/config.js';
-import { whyBlocked } from './cluster_blocked.js';
+import { isMountedAt } from './cluster_mount.js';
 import type { Setup, Step } from './plan.js';
-import { configDirOf, defaultKitPathOf, policyPathOf } from './plan.js';
-import { storedArchive } from './stored_archive.js';
+import { configDirOf, defaultKitPathOf, policyPathOf, refuse } from './plan.js';
 import { DOCTOR_SERVICE, dropInOf } from './wanted_units.js';
 
 const POLICY_NAME = basename(policyPathOf({ configDir: '' }));
+/** Includes the start of Node on a busy host. */
+const POLICY_WAIT_MS = 30_000;
+/** Only ENOENT shows that a volume has no archive. */
+const READ_POLICY = 'LC_ALL=C stat "$1" 2>&1 | grep -q "No such file" || { shift; exec "$@"; }';
 
 export const stagingDirOf = (configDir: string): string => `${configDir}.removing`;
 
@@ -83,22 +92,47 @@ export function otherVolumeDirs({ dir }: Setup): string[] {
   return [...new Set([...listed, ...mounted])].filter((other) => other !== dir);
 }
 
+/** A child process reads it, because that mount can hang. @returns '' without an archive */
+async function storedPolicyOf(dir: string): Promise<string> {
+  const command = [process.execPath, fileURLToPath(programUrl('cli/scoutfs.js')), 'archive',
+    'policy', '-p', dir];
+  const output = await runBounded(READ_POLICY, [join(dir, STATE_DIR), ...command], POLICY_WAIT_MS);
+
+  return output?.toString() ??
+    refuse(`the policy of ${dir} cannot be read, and may name the same keys, so nothing was `
+      + 'changed: see "scoutfs doctor", or unmount that volume');
+}
+
+/** The policy of another volume, as far as this host can read it. */
+async function policiesOf(dir: string, entry: FstabEntry | undefined): Promise<string[]> {
+  const texts = [isMountedAt(dir) ? await storedPolicyOf(dir) : '',
+    readSafe(policyPathOf({ configDir: configDirOf(dir) }))];
+  if (texts.some((text) => text !== '')) return texts;
+
+  // A volume that has moved to another mount point still has its files beside its cluster key.
+  const key = optionOf(entry, 'cluster_key');
+  const path = key === null ? null : policyPathOf({ configDir: dirname(key) });
+  return path === null ? [] : [path, readSafe(path)];
+}
+
+/** Only in /etc, because other paths can lead to storage that hangs. */
+function linkTargetsIn(text: string): string[] {
+  return [...text.matchAll(/\/etc\/[^\s'",\]}]+/g)].map(([path]) => path).filter(fs.existsSync)
+    .map(realPath);
+}
+
 /** The configuration of all else on this host. Any path in it counts as used. */
 export async function otherConfiguration(s: Setup): Promise<string> {
+  const fstab = parseFstab(readSafe(FSTAB)).filter((e) => e.dir !== s.dir);
   const texts = [readSafe(FENCED_CONFIG_DEFAULT), readSafe(dropInOf(DOCTOR_SERVICE)),
-    ...parseFstab(readSafe(FSTAB)).filter((e) => e.dir !== s.dir)
-      .flatMap((e) => [e.source, ...e.options])];
+    ...fstab.flatMap((e) => [e.source, ...e.options])];
 
   for (const dir of otherVolumeDirs(s)) {
-    const other = { ...s, dir, configDir: configDirOf(dir) };
-    const isMounted = listMounts().some((m) => m.alive && m.mountPoint === dir);
-    const stored = isMounted && await whyBlocked(other) === null
-      ? await storedArchive(other).catch(() => null) : null;
+    const policies = await policiesOf(dir, fstab.find((e) => e.dir === dir));
     // The comment of a policy that came from a kit can name the original's file.
-    texts.push(...[stored?.policyText ?? '', readSafe(policyPathOf(other))]
-      .map((text) => text.replace(/^\s*#.*/gm, '')));
+    texts.push(...policies.map((text) => text.replace(/^\s*#.*/gm, '')));
   }
-  return texts.join('\n');
+  return [...texts, ...texts.flatMap(linkTargetsIn)].join('\n');
 }
 
 /** A subdirectory can be a target. The mount point /tape shares its directory with tape targets. */

@@ -177,7 +177,8 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   }
 
   if (args.flag('remove')) return removeSetup(s, io, warnings);
-  if (!await setLeftoversAside(s, io, warnings)) return 0;
+  const hadLeftovers = await setLeftoversAside(s, io, warnings);
+  if (hadLeftovers && isDry) return 0;
 
   const plan = await planHost(s, join);
   const { steps, volume } = plan;
@@ -187,7 +188,7 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   for (const text of warnings) io.err(WARNING + printable(text));
   const printedNr = warnings.length;
   if (!isDry && due.length > 0) {
-    await confirm(args, io);
+    await confirm(args, io, hadLeftovers ? "the earlier volume's files stay moved" : undefined);
     await apply(s, due, 'run setup again to continue');
   }
   const outcome = isDry ? { status: 0, text: 'Dry run: nothing was changed.', isWarning: false }

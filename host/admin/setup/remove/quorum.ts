@@ -1,26 +1,24 @@
 /**
  * Decides whether a member can leave its cluster for `scoutfs setup --remove`.
  *
- * Invariant: the hosts that stay mounted keep their majority, and their ability to fence each
- * other. The metadata device lists them, also for a host that has unmounted the volume.
+ * Invariants
+ *   - the hosts that stay mounted keep their majority, and their ability to fence each other
+ *   - the metadata device also lists crashed mounts, so the last check before the unmount asks them
  */
-import type { SlotConfig } from '../../../disk/quorum_slots.js';
 import { isLocalAddr } from '../../../env/host_addr.js';
+import { keepingAlive } from '../../../env/keep_alive.js';
 import { listMounts } from '../../../env/os/rundir.js';
+import { isMarkedRid } from '../../../net/rid_mark.js';
 import type { MountedClient } from '../../../server/mounted_clients.js';
 import { votesNeeded } from '../../../server/quorum/quorum_agent.js';
 import { hex16, shellWord } from '../../../util/text.js';
-import { fenceRecords, mountedClients } from '../../fencing/records.js';
+import { answeringMounts, fenceRecords, mountedClients } from '../../fencing/records.js';
 import { isMountedAt, membersAt } from '../cluster_mount.js';
 import { addrsOf, addrsText } from '../members.js';
-import type { Setup } from '../plan.js';
+import type { Setup, Step } from '../plan.js';
 import { refuse } from '../plan.js';
-
-export interface Membership {
-  meta: string;
-  slots: readonly SlotConfig[];
-  own: SlotConfig;
-}
+import type { Membership } from './volume.js';
+import { checkResponsive } from './volume.js';
 
 const hostsOf = (mounts: readonly MountedClient[]): number[] =>
   [...new Set(mounts.map(({ addr }) => addr.addr))].sort((a, b) => a - b);
@@ -35,19 +33,21 @@ async function otherMounts({ dir, io }: Setup, meta: string): Promise<MountedCli
   });
 }
 
-function checkMajority(s: Setup, { slots }: Membership, others: readonly MountedClient[]): void {
-  const needed = votesNeeded(slots.length);
-  if (others.filter(({ quorum }) => quorum).length >= needed) return;
+const hasMajority = ({ slots }: Membership, mounts: readonly MountedClient[]): boolean =>
+  mounts.filter(({ quorum }) => quorum).length >= votesNeeded(slots.length);
 
-  const isMounted = isMountedAt(s.dir);
-  if (!isMounted && s.args.flag('force')) return;
+/** @param hasAsked the mounts are known to run, so `--force` is no way out */
+function refuseMinority(s: Setup, { slots }: Membership, mounts: readonly MountedClient[],
+  hasAsked: boolean): never {
+  const cause = `${addrsText(hostsOf(mounts))} would have the volume mounted without a quorum (${
+    votesNeeded(slots.length)} of ${slots.length} members), so nothing was changed: mount another `
+    + 'member first, or';
 
-  const cause = `${addrsText(hostsOf(others))} would have the volume mounted without a quorum (${
-    needed} of ${slots.length} members), so nothing was changed: mount another member first, or`;
-  refuse(isMounted
+  refuse(isMountedAt(s.dir)
     ? `${cause} stop the cluster with "umount ${shellWord(s.dir)}" there and here, without waiting `
       + 'for one to finish; then run this command on each host'
-    : `${cause} mount it here again and stop the cluster; if those hosts are off, give --force`);
+    : `${cause} mount it here again and stop the cluster${
+      hasAsked ? '' : '; if those hosts are off, give --force'}`);
 }
 
 /** Any member that stays can become the leader, which does the fencing. */
@@ -70,13 +70,48 @@ async function checkFencing({ dir }: Setup, { slots, own }: Membership,
     + 'table is wrong, or unmount the volume on all hosts first');
 }
 
-/** @throws unless the other mounts can do without this member */
-export async function checkMayLeave(s: Setup, membership: Membership): Promise<void> {
+/** @returns the other mounts that the device lists @throws if they need this member */
+async function checkListed(s: Setup, membership: Membership): Promise<MountedClient[]> {
   const others = await otherMounts(s, membership.meta);
+  if (others.length === 0) return others;
+
+  const isMounted = isMountedAt(s.dir);
+  if (!hasMajority(membership, others) && (isMounted || !s.args.flag('force'))) {
+    refuseMinority(s, membership, others, false);
+  }
+  if (isMounted) await checkFencing(s, membership, others);
+  return others;
+}
+
+async function checkRunning(s: Setup, membership: Membership): Promise<void> {
+  const others = await checkListed(s, membership);
   if (others.length === 0) return;
 
-  checkMajority(s, membership, others);
-  if (isMountedAt(s.dir)) await checkFencing(s, membership, others);
+  const askable = others.map(({ rid }) => rid).filter(isMarkedRid).map(hex16);
+  const answering = await keepingAlive(() => answeringMounts(s.io.env, membership.meta, askable));
+
+  // Upstream's module never replies, so only the administrator can tell that its host is off.
+  const running = others.filter(({ rid }) =>
+    (isMarkedRid(rid) ? answering.includes(hex16(rid)) : !s.args.flag('force')));
+  if (hasMajority(membership, running)) return;
+
+  if (running.length > 0) refuseMinority(s, membership, running, true);
+  if (isMountedAt(s.dir)) {
+    refuse(`the mounts on ${addrsText(hostsOf(others))} do not respond, so nothing was changed: `
+      + 'see "scoutfs doctor"');
+  }
+}
+
+/** Asking the mounts writes to the device, so it is a step. @throws what the plan can tell */
+export async function quorumSteps(s: Setup, membership: Membership): Promise<Step[]> {
+  const others = await checkListed(s, membership);
+  if (others.length === 0 && membership.slots.length === 1) return [];
+
+  return [{ name: 'quorum', text: 'Check that the other mounts keep their quorum', isDone: false,
+    run: async () => {
+      await checkResponsive(s);
+      await checkRunning(s, membership);
+    } }];
 }
 
 /** Members change only while the whole cluster is stopped, so a removal leaves its slot empty. */

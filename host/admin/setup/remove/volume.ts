@@ -28,9 +28,13 @@ import type { Devices, Setup, Step } from '../plan.js';
 import { refuse } from '../plan.js';
 import { storedArchive } from '../stored_archive.js';
 import { superOf } from '../volume.js';
-import type { Membership } from './quorum.js';
-import { checkMayLeave } from './quorum.js';
 import { stopUnit } from './units.js';
+
+export interface Membership {
+  meta: string;
+  slots: readonly SlotConfig[];
+  own: SlotConfig;
+}
 
 export interface Volume {
   /** Null if neither fstab nor a mount names them. */
@@ -80,6 +84,9 @@ export async function findVolume(s: Setup, entry: FstabEntry | undefined): Promi
 /** @throws if the mount hangs or is in use */
 export async function checkResponsive(s: Setup): Promise<void> {
   const { dir } = s;
+  if (mountOn(dir)?.type === 'scoutfs') {
+    refuse(`upstream's kernel module has mounted ${dir}: unmount it first`);
+  }
   if (daemonsOf(dir).some(isLeaving)) {
     refuse(`${dir} is still being unmounted: wait for that; the last members of a cluster leave `
       + 'together, so unmount the volume on the other hosts too');
@@ -124,13 +131,12 @@ export function checkUnmounted({ dir }: Setup): void {
   refuse(`${dir} is still mounted: stop the services that use it, and unmount it`);
 }
 
-export function unmountStep(s: Setup, { membership }: Volume): Step {
+export function unmountStep(s: Setup): Step {
   const { dir } = s;
   return { name: 'unmount', text: `Unmount ${dir}`, isDone: !hasMount(dir),
     run: async () => {
       // The plan may have waited long for its confirmation.
       await checkResponsive(s);
-      if (membership !== null) await checkMayLeave(s, membership);
 
       // It would start a mount again that is waiting for a quorum.
       if (s.hasSystemd && !isMountedAt(dir)) await stopUnit(retryUnitOf(dir));
