@@ -26,7 +26,7 @@ t.test('the host is as before, and the volume comes back', { skip }, async (t) =
     echo text >$DIR/new; files >installed; secrets $CONFIG/* $KIT >keys
 
     setup 0 --remove -n $DIR; says '1 file is not archived yet'
-    exec 9<$DIR/new; setup 1 --remove $DIR 9<&-; says 'is in use'; exec 9<&-
+    exec 9<$DIR/new; setup 1 --remove $DIR 9<&-; says 'removal needs .* in use'; exec 9<&-
     files | diff installed -; mountpoint $DIR
 
     # The run fails after the unmount, the line in fstab and the mount point.
