@@ -13,8 +13,9 @@ import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { newBlock } from './block.js';
-import type { Question } from './probe_block.js';
-import { PROBE_OFFSET, QUESTIONS_MAX, isProbe, probeBlock, questionsIn } from './probe_block.js';
+import type { ProbeScope, Question } from './probe_block.js';
+import { PROBE_OFFSET, QUESTIONS_MAX, isProbe, probeBlock, questionNonce, questionsIn } from
+  './probe_block.js';
 
 const CHECK_MS = 250;
 /** The same once a mount of 0.4.0 is known to erase questions and answers. */
@@ -34,8 +35,8 @@ export class MountProbe {
   private readonly rids: readonly bigint[];
 
   constructor(private readonly env: Pick<Env, 'clock' | 'random'>, private readonly meta: Device,
-    rids: readonly bigint[]) {
-    this.nonce = Number(env.random.u64() >> 32n);
+    rids: readonly bigint[], scope: ProbeScope = 'current') {
+    this.nonce = questionNonce(scope, Number(env.random.u64() >> 32n));
     this.rids = rids.slice(0, QUESTIONS_MAX);
   }
 

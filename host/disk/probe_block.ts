@@ -8,7 +8,7 @@
  *
  * A probe without questions is for every mount (broadcast_probe.ts), which replies by zeroing the
  * block. A question is for one mount (mount_probe.ts), which marks it as answered. Mounts of 0.4.0
- * zero both kinds.
+ * zero both kinds. A tag in a question's nonce gives its scope, which mounts of 0.5.0 ignore.
  *
  * Invariant: a mount writes the block only after it has read a probe there, so an idle volume is
  * not written to.
@@ -34,11 +34,32 @@ const QUESTIONS_OFFSET = 32;
 const QUESTION = { rid: 0, nonce: 8, answered: 12, bytes: 16 };
 export const QUESTIONS_MAX = (BLOCK_SM_SIZE - QUESTIONS_OFFSET) / QUESTION.bytes;
 
+/** The upper half of the nonce of a question with the scope `running`. */
+const RUNNING_TAG = 0x7275;
+
+/**
+ * Which mounts answer a question. A mount is outdated while it has not joined a later leader.
+ *
+ *   current   not an outdated one, which cannot write and must not block its own replacement
+ *   running   also an outdated one, whose host is not off
+ */
+export type ProbeScope = 'current' | 'running';
+
 export interface Question {
   rid: bigint;
   /** Identifies the asker, so that an old answer does not count. */
   nonce: number;
   isAnswered: boolean;
+}
+
+function scopeOf(nonce: number): ProbeScope {
+  return nonce >>> 16 === RUNNING_TAG ? 'running' : 'current';
+}
+
+/** @param random 32 random bits */
+export function questionNonce(scope: ProbeScope, random: number): number {
+  if (scope === 'running') return (RUNNING_TAG << 16) | (random & 0xffff);
+  return scopeOf(random) === 'current' ? random : ~random >>> 0;
 }
 
 /** Of too many questions, the first are dropped. */
@@ -78,14 +99,17 @@ export function questionsIn(block: Uint8Array): Question[] {
   return questions;
 }
 
-/** What the mount `rid` writes after it has read `block`; null for nothing. */
-function replyTo(block: Uint8Array, rid: bigint | null): Uint8Array | null {
+/** The rid under which a mount answers the questions of a scope; null for none. */
+type AnsweringRid = (scope: ProbeScope) => bigint | null;
+
+/** What a mount writes after it has read `block`; null for nothing. */
+function replyTo(block: Uint8Array, rid: AnsweringRid): Uint8Array | null {
   if (!isProbe(block)) return null;
 
   const questions = questionsIn(block);
   if (questions.length === 0) return newBlock('small');
 
-  const open = questions.filter((q) => q.rid === rid && !q.isAnswered);
+  const open = questions.filter((q) => q.rid === rid(scopeOf(q.nonce)) && !q.isAnswered);
   if (open.length === 0) return null;
   for (const question of open) question.isAnswered = true;
   return probeBlock(0n, questions);
@@ -93,17 +117,16 @@ function replyTo(block: Uint8Array, rid: bigint | null): Uint8Array | null {
 
 /**
  * Replies to probes on a mount's device while `mayWrite`.
- * @param rid returns the mount whose questions are answered
  * @returns a function that stops it
  */
 export function replyToProbes(clock: Clock, dev: Device, mayWrite: () => boolean,
-  rid: () => bigint | null = () => null): () => void {
+  rid: AnsweringRid = () => null): () => void {
   const block = newBlock('small');
   let isStopped = false;
   const isActive = (): boolean => !isStopped && mayWrite();
   const reply = async (): Promise<void> => {
     await dev.read(PROBE_OFFSET, block);
-    const bytes = replyTo(block, rid());
+    const bytes = replyTo(block, rid);
     if (bytes !== null && isActive()) await dev.write(PROBE_OFFSET, bytes);
   };
   const poll = (): void => {

@@ -4,6 +4,7 @@
  * Invariant: the lease starts only after the slot is taken, and that only after the mounts that it
  * would displace have stayed silent (takeover.ts).
  */
+import type { ProbeScope } from '../disk/probe_block.js';
 import { replyToProbes } from '../disk/probe_block.js';
 import type { Env } from '../env/env.js';
 import type { Client } from '../mount/client.js';
@@ -56,8 +57,8 @@ export class MountPresence {
   private async occupy(claim: SlotClaim): Promise<void> {
     const { env, vol, client, lease, member } = this.d;
 
-    // A mount that cannot reach its new leader cannot write, and must not block its own fencing.
-    const rid = (): bigint | null => client.wasGreeted && lease.isOutdated ? null : vol.rid;
+    const rid = (scope: ProbeScope): bigint | null =>
+      scope === 'current' && client.wasGreeted && lease.isOutdated ? null : vol.rid;
     this.stopReplies = [vol.metaDevice, vol.dataDevice]
       .map((device) => replyToProbes(env.clock, device, () => !this.d.isForced(), rid));
 

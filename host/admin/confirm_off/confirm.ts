@@ -42,7 +42,8 @@ const DANGER = 'A host that is confirmed as off and can still write to the devic
   'volume. Continue only if it is disconnected from power or from the storage. A paused or saved ' +
   'virtual machine is not off.';
 const PROBE_LIMIT = 'Mounts of upstream\'s module and of releases up to 0.4.0 do not answer the ' +
-  'probe through the metadata device, so they can show no sign of life without their network.';
+  'probe through the metadata device, and those of 0.5.0 stop when the leader changes. Without ' +
+  'their network, they can show no sign of life.';
 
 export interface Confirmation {
   addrs: readonly number[];

@@ -127,7 +127,7 @@ Promise<string[]> {
   return withDevice(env, { path: meta, opts: {} }, async (device) => {
     let silent = rids.map((rid) => BigInt(`0x${rid}`));
     while (silent.length > 0) {
-      const probe = new MountProbe(env, device, silent);
+      const probe = new MountProbe(env, device, silent, 'running');
       if (await probe.staysSilent(REPLY_WAIT_MS)) break;
       silent = silent.filter((rid) => !probe.answered.includes(rid));
     }
