@@ -8,6 +8,7 @@ import { hasEnteredUserNamespace } from '../env/os/user_namespace.js';
 import { addrText } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { shellWord } from '../util/text.js';
+import { joinElement } from '../mount/options.js';
 import type { CommandIo } from './command.js';
 import { startDemoArchive } from './demo_archive.js';
 import { programCommand } from './demo_command.js';
@@ -64,8 +65,8 @@ class DemoCluster {
     fs.mkdirSync(n.dir, { recursive: true });
     await mountVolume(this.io.env.clock, {
       dataDevice: join(this.baseDir, 'data.img'), dir: n.dir,
-      options: [`metadev_path=${join(this.baseDir, 'meta.img')}`, `quorum_slot_nr=${n.nr}`,
-        keyOption, OPTIONS].join(),
+      options: [joinElement('metadev_path', join(this.baseDir, 'meta.img')),
+        `quorum_slot_nr=${n.nr}`, keyOption, OPTIONS].join(),
       foreground: false, logPath: join(this.baseDir, `node${n.nr}.log`), logLevel: 'info',
     });
   }

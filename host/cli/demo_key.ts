@@ -5,6 +5,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { useKeyFile } from '../admin/cluster_key_file.js';
 import { hasEnteredUserNamespace } from '../env/os/user_namespace.js';
+import { joinElement } from '../mount/options.js';
 import type { CommandIo } from './command.js';
 
 /** Creates the key unless it exists. @returns the mount option */
@@ -13,5 +14,5 @@ export async function demoKeyOption(io: CommandIo, baseDir: string): Promise<str
   const path = join(baseDir, hasEnteredUserNamespace() ? 'rootless.key' : 'cluster.key');
   if (!fs.existsSync(path)) await useKeyFile(path, 'create', io.env.random);
 
-  return `cluster_key=${path}`;
+  return joinElement('cluster_key', path);
 }

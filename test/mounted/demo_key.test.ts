@@ -16,3 +16,7 @@ t.test('a second mount needs the key of the demo', { skip }, async (t) => {
     fails second 2>out; says 'cluster key'
     second ,cluster_key=$PWD/demo/cluster.key; grep text $DIR/file`);
 });
+
+t.test('the path of the demo can have a comma', { skip }, async (t) => {
+  passes(t, 'scoutfs demo a,b; echo text >a,b/mnt/file; scoutfs umount a,b/mnt');
+});

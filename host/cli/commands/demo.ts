@@ -16,6 +16,7 @@ import { mkfs } from '../../tools/mkfs.js';
 import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
+import { joinElement } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -113,7 +114,7 @@ async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Prom
     const key = await demoKeyOption(io, baseDir);
     await mountVolume(io.env.clock, {
       dataDevice: join(baseDir, 'data.img'), dir,
-      options: `metadev_path=${join(baseDir, 'meta.img')},quorum_slot_nr=0,${key}`,
+      options: `${joinElement('metadev_path', join(baseDir, 'meta.img'))},quorum_slot_nr=0,${key}`,
       foreground: false, logPath: join(baseDir, 'scoutfs.log'), logLevel: 'info',
     });
   }
