@@ -27,6 +27,7 @@ t.test('a target is added to an encrypted site', { skip }, async (t) => {
     setup 1 --target near=/backup/other $DIR; says 'target near of .* is /backup/near'
     setup 1 $USUAL --target /backup/other; says 'without --meta and --data'
     cp -a /backup/{near,alias}; setup 1 --target /backup/alias $DIR; says 'present or retired'
+    setup 1 --target /backup/near/sub $DIR; says '/backup/near/sub overlaps target near'
     absent $CONFIG/far.keys /backup/other
     scoutfs archive policy -p $DIR --json | cmp - before
 
@@ -50,6 +51,20 @@ t.test('a target is added to an encrypted site', { skip }, async (t) => {
     soon grep -qE 'allowed FAR GetObject c/' requests
     mv /backup/{near,away}; [ "$(timeout 60 cat $DIR/old)" = confidential-text ]
     fails grep -a confidential-text uploads`);
+});
+
+t.test('a target that was removed by mistake is added again', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL --target second=/backup/second --encrypt
+    seq 9999 >$DIR/old; scoutfs archive copy $DIR/old; scoutfs archive release $DIR/old
+    scoutfs archive policy -p $DIR | sed '/^  second:/,/identity:/d' >without
+    scoutfs archive policy -p $DIR without
+
+    setup 1 --target /backup/second $DIR; says 'former name: .*--target second=/backup/second'
+    setup 1 --target second=/backup/empty $DIR; says 'name of a retired target'
+    setup 3 --target second=/backup/second $DIR
+
+    mv /backup/{near,away}; scoutfs archive stage $DIR/old; seq 9999 | cmp - $DIR/old`);
 });
 
 t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {

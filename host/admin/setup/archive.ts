@@ -180,8 +180,12 @@ export async function checkUnclaimed(s: Setup, v: VolumePlan,
     if (archive === null) continue;
     if (own !== undefined) {
       if (archive === own.id && !await hasArchivedObjects(effects, spec)) continue;
-      refuse(`target ${spec.name} holds ${archive === own.id ? 'a present or retired target of this'
-        : 'another'} archive: give it its own directory or prefix`);
+      if (archive !== own.id) {
+        refuse(`target ${spec.name} holds another archive: give it its own directory or prefix`);
+      }
+      refuse(`target ${spec.name} holds a present or retired target of this archive, without the `
+        + 'mark of a retired one: give it its own directory or prefix, or if it is a former '
+        + `target, add it with "scoutfs archive policy -p ${shellWord(s.dir)} FILE"`);
     }
     refuse(`target ${spec.name} already holds an archive: give this one its own directory or `
       + `prefix, or ${v.isNew ? 'recover that one with --from-kit'

@@ -11,10 +11,11 @@
  */
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
-import type { NewTarget, Policy, PolicyFile, S3Spec, TargetSpec } from '../../archiver.js';
+import type { NewTarget, Policy, PolicyFile, S3Spec, TargetEffects, TargetSpec }
+  from '../../archiver.js';
 import {
-  Context, addTargets, openMountedVolume, readCa, readPolicy, targetLines, targetsWithCopies,
-  testNewTargets, testReading,
+  Context, addTargets, formerTargets, isRetiredTarget, openMountedVolume, overlap, readCa,
+  readPolicy, targetLines, testNewTargets, testReading,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { keepingAlive } from '../../env/keep_alive.js';
@@ -42,26 +43,41 @@ import { checkRecordedDirectories } from './shared_targets.js';
 import type { Stored } from './stored_archive.js';
 import { namesOf } from './stored_archive.js';
 import { withContext } from './summary.js';
-import { matchTargets } from './target_match.js';
+import { locationOf, matchTargets } from './target_match.js';
 import type { VolumePlan } from './volume.js';
 
-/** A retired target keeps its name for as long as the volume records copies on it. */
-async function withFreeNames(s: Setup, policy: Policy, given: readonly GivenTarget[]):
-Promise<Required<GivenTarget>[]> {
-  const taken = policy.targets.map(({ name }) => name);
-  for (;;) {
-    const named = namedTargets(given, taken);
-    const names = named.map(({ name }) => name);
-    const retired = await withContext(s, (ctx) => targetsWithCopies(ctx, names));
-    if (retired.size === 0) return named;
-
-    const chosen = given.find(({ name }) => name !== undefined && retired.has(name))?.name;
-    if (chosen !== undefined) {
-      refuse(`${chosen} is the name of a retired target: choose another, or bring that target back `
-        + `with "scoutfs archive policy -p ${shellWord(s.dir)} FILE"`);
-    }
-    taken.push(...retired);
+function checkSeparate(testable: readonly TargetSpec[], present: readonly TargetSpec[]): void {
+  for (const spec of testable) {
+    const other = present.find((each) => overlap(each, spec));
+    if (other === undefined) continue;
+    refuse(`${locationOf(spec)} overlaps target ${other.name} (${locationOf(other)}): give each `
+      + 'target its own directory or prefix');
   }
+}
+
+/**
+ * A retired target keeps its name for as long as the volume records copies on it.
+ * @param former those names
+ * @param isNamed whether the administrator has chosen the name
+ * @returns whether the location is a retired target of this archive
+ */
+async function checkReturning(s: Setup, effects: TargetEffects, spec: TargetSpec,
+  { id, former, isNamed }: { id: string; former: readonly string[]; isNamed: boolean }):
+Promise<boolean> {
+  // The checks of a new target report a location that cannot be read.
+  const isRetired = await keepingAlive(() => isRetiredTarget(effects, spec, id)).catch(() => false);
+  const location = locationOf(spec);
+
+  if (!isRetired && former.includes(spec.name)) {
+    refuse(`${spec.name} is the name of a retired target, and ${location} is not marked as one: `
+      + 'choose another name, or bring that target back with "scoutfs archive policy -p '
+      + `${shellWord(s.dir)} FILE"`);
+  }
+  if (isRetired && !isNamed && former.length > 0) {
+    refuse(`${location} is a retired target of this archive, so add it with its former name: ${
+      former.map((name) => `--target ${shellWord(`${name}=${location}`)}`).join(' or ')}`);
+  }
+  return isRetired;
 }
 
 async function siteFields(s: Setup, { targets }: Policy,
@@ -141,7 +157,8 @@ async function planAdded(s: Setup, v: VolumePlan, stored: Stored, file: PolicyFi
   given: readonly GivenTarget[]): Promise<Step[]> {
   if (stored.isDrill) refuse(`${s.dir} is a drill, which never writes to a target: omit --target`);
   await checkFoldersRespond(file.policy);
-  const named = await withFreeNames(s, file.policy, given);
+  const former = await withContext(s, formerTargets);
+  const named = namedTargets(given, [...file.policy.targets.map(({ name }) => name), ...former]);
 
   const made: Pick<WantedPolicy, 'steps' | 'spare'> = { steps: [], spare: [] };
   const common = await siteFields(s, file.policy, made);
@@ -149,10 +166,19 @@ async function planAdded(s: Setup, v: VolumePlan, stored: Stored, file: PolicyFi
   const s3 = await planS3(s, named, { keys: `${stem}.keys`, ca: `${stem}.ca.pem` }, made.steps);
 
   const testable = policyOf(targetsWith(named, s3.now, {})).policy.targets;
+  checkSeparate(testable, file.policy.targets);
   const targets = targetsWith(named, s3.later, common);
   const next = extend(s, file, targets);
   await checkLocations(s, v, next.policy, file.policy.targets);
-  await checkUnclaimed(s, v, { testable, givenFiles: s3.givenFiles },
+
+  const fresh: TargetSpec[] = [];
+  for (const spec of testable) {
+    const isNamed = given.some(({ name }) => name === spec.name);
+    const isReturning = await checkReturning(s, targetEffects(s, s3.givenFiles), spec,
+      { id: stored.id, former, isNamed });
+    if (!isReturning) fresh.push(spec);
+  }
+  await checkUnclaimed(s, v, { testable: fresh, givenFiles: s3.givenFiles },
     { id: stored.id, targets: file.policy.targets });
   checkDistinct(testable);
 

@@ -17,7 +17,7 @@ export interface TargetMatch {
   added: GivenTarget[];
 }
 
-function locationOf(spec: TargetSpec): string {
+export function locationOf(spec: TargetSpec): string {
   if (spec.kind === 'command') return spec.command;
   return spec.kind === 's3' ? spec.url : spec.folder;
 }

@@ -206,7 +206,7 @@ function parseTarget(target: Value): TargetSpec {
 }
 
 /** One program may serve several command targets, so those never overlap. */
-function overlap(a: TargetSpec, b: TargetSpec): boolean {
+export function overlap(a: TargetSpec, b: TargetSpec): boolean {
   if (a.kind === 'command' || b.kind === 'command') return false;
   const [x = '', y = ''] = [a, b].map((spec) =>
     (spec.kind === 'folder' ? spec.folder : spec.url.replace(/^https?/, '')).replace(/\/?$/, '/'));

@@ -1,0 +1,26 @@
+/**
+ * Recognizes the targets that have left the policy, so that one can be added again. Reads only.
+ */
+import { currentRecords, listOwnerRecords } from '../catalogue/owner_record.js';
+import type { TargetSpec } from '../policy/policy.js';
+import { ledgerIds, readLedger } from '../state/ledger.js';
+import type { Context } from '../store/context.js';
+import { readMarker } from '../targets/marker.js';
+import type { TargetEffects } from './setup.js';
+import { withTarget } from './setup.js';
+
+/** The names that the policy lacks, but on which the volume still records copies. */
+export async function formerTargets(ctx: Context): Promise<string[]> {
+  const names = new Set<string>();
+  for await (const id of ledgerIds(ctx.volume)) {
+    for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) names.add(target);
+  }
+  return [...names].filter((name) => ctx.targets.find(name) === undefined).sort();
+}
+
+/** Only the mark of retirement tells a former target from another path to a present one. */
+export function isRetiredTarget(effects: TargetEffects, spec: TargetSpec, archiveId: string):
+Promise<boolean> {
+  return withTarget(effects, spec, async (target) => await readMarker(target) === archiveId &&
+    currentRecords(await listOwnerRecords([target], archiveId)).some((each) => each.isRetired));
+}
