@@ -17,6 +17,9 @@ files() {
 secrets() { cat "$@" | grep -v '^#' | sort; }
 `;
 
+/** The example of the age specification. */
+const OTHER_IDENTITY = 'AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX';
+
 const host = (t: Test, script: string): void => { passes(t, PRELUDE + script); };
 
 t.test('the host is as before, and the volume comes back', { skip }, async (t) => {
@@ -32,14 +35,25 @@ t.test('the host is as before, and the volume comes back', { skip }, async (t) =
     # The run fails after the unmount, the line in fstab and the mount point.
     sed -i "1a #/dev/earlier $DIR scoutfs metadev_path=/dev/earlier-meta" /etc/fstab
     mount --bind -o ro /root /root; setup 1 --remove $DIR; umount /root; absent $DIR
-    setup 0 --remove $DIR; grep '^  cp ' out >back; scoutfs install-helpers --remove >/dev/null
+    setup 0 --remove $DIR; grep '^  .* cp ' out >back; scoutfs install-helpers --remove >/dev/null
     files | grep -vE '\.removed-|/dumps/|/var/log/' | diff before -
     secrets $CONFIG.removed-*/{*.age,*.key,*.yaml} /root/*.removed-*.kit | diff keys -
     ls /var/lib/scoutfs/dumps/*.dump
     setup 0 --remove $DIR; says 'nothing to do'
+    setup 1 --remove /mnt/archiv; says 'check the path'
 
+    # The setup of another volume was interrupted after it had created its key.
+    echo ${OTHER_IDENTITY} >other
+    install -D -m 600 other $CONFIG/archive.age
     fails bash back >out 2>&1; says "$DIR is mounted"; grep text $DIR/new
-    scoutfs archive stage $DIR/old; seq 9999 | cmp - $DIR/old`);
+    scoutfs archive stage $DIR/old; seq 9999 | cmp - $DIR/old
+    grep -qf other $CONFIG.removed-*/archive.age
+
+    # The printed command does not touch a volume that is set up.
+    fails bash back >out 2>&1; omits Plan; mountpoint $DIR
+
+    cp other $CONFIG/archive.age; setup 1 $DIR; says 'archive.age is the wrong key'
+    setup 0 --remove $DIR; fails ls $CONFIG.removed-*/fstab-*`);
 });
 
 t.test('shared keys stay, and a new volume gets new ones', { skip }, async (t) => {
@@ -129,7 +143,13 @@ t.test('a member leaves only if the others keep their quorum', { skip }, async (
     setup 1 --remove --force /mnt/1; says 'without a quorum'
     echo text >/mnt/1/file; grep text /mnt/2/file; grep /mnt/1 /etc/fstab
 
-    scoutfs umount /mnt/1 & scoutfs umount /mnt/2; wait $!
+    # Simultaneous removals can both pass the check. One then waits, like this unmount.
+    fails scoutfs umount -t 5 /mnt/1 2>out; says 'or mount another member'
+    setup 1 /mnt/1; says 'still being unmounted.* or mount another member'
+    scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $(mktemp -d | tee third)
+    timeout 60 bash -c 'until scoutfs setup -n --remove /mnt/1 &>/dev/null; do sleep 1; done'
+
+    scoutfs umount $(<third) & scoutfs umount /mnt/2; wait $!
     for n in 1 2; do setup 0 --remove /mnt/$n; done; [ "$(</etc/fstab)" = '# mine' ]`);
 });
 

@@ -33,7 +33,7 @@ import type { FencingPlan } from './fencing.js';
 import { planFencing } from './fencing.js';
 import { checkJoinable, planJoin, withJoinDefaults } from './join.js';
 import type { JoinFile } from './join_file.js';
-import { currentKit, joinFileStep, targetKeysStep } from './join_source.js';
+import { currentKit, joinFileStep, withKeysCheck } from './join_source.js';
 import {
   addrsOf, addrsText, checkIsMember, givenMembers, isLoopback, joinPathOf, slotsFor,
 } from './members.js';
@@ -100,11 +100,12 @@ async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]
   const checks = isMounted ? [] : planOtherHostCheck(s, v, entry);
   const mount = await planMount(s, v, entry, isMounted);
   const { beforeVolume, afterMount } = await planArchiveOrChange(s, v, isMounted);
+  const services = await planServices(s, v);
   // In these two cases, earlier steps create or install the keys.
-  const keys = v.isNew || s.args.flag('from-kit') ? [] : [await targetKeysStep(s)];
+  const hasKeys = v.isNew || s.args.flag('from-kit');
 
   return [...checks, ...beforeVolume, ...v.steps, ...planUpdatedb(s), ...mount, ...afterMount,
-    ...await planServices(s, v), ...keys];
+    ...hasKeys ? services : await withKeysCheck(s, services)];
 }
 
 async function planGrowth(host: Host, members: readonly number[]): Promise<HostPlan> {
@@ -205,8 +206,8 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
     ...planUpdatedb(s), ...named('fstab', 'mount_point'),
     ...services.filter(({ name }) => EARLY_SERVICES.includes(name))];
   const admission = own === undefined ? await admissionSteps(s, members, isMounted) : [];
-  const after = [...admission, ...archive, ...services.filter((step) => !before.includes(step)),
-    await targetKeysStep(s)];
+  const after = [...admission, ...archive,
+    ...await withKeysCheck(s, services.filter((step) => !before.includes(step)))];
 
   if (own !== undefined && fencing !== null) {
     const isReadable = isMounted && await storedArchive(s) !== null;

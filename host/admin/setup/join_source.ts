@@ -46,12 +46,35 @@ export async function currentKit(s: Setup): Promise<Kit> {
   return hostKit(last, last.archiveId);
 }
 
-/** The policy may have gained a target or a key since this host's join file was written. */
-export async function targetKeysStep(s: Setup): Promise<Step> {
-  return { name: 'target_keys', text: 'Verify that this host has the keys of all targets',
-    isDone: isMountedAt(s.dir) && await currentKit(s).then(() => true, () => false),
-    run: () => currentKit(s).catch((e: unknown) => refuse(`${asScoutfsError(e).message}; restore `
-      + 'that file with "scoutfs archive kit --install KIT", or copy it from another host')) };
+async function checkTargetKeys(s: Setup): Promise<void> {
+  await currentKit(s).catch((e: unknown) => {
+    const cause = asScoutfsError(e).message.replace(/has no identity of a recipient.*/,
+      'is the wrong key for this archive: move it away');
+    refuse(`${cause}; restore that file with "scoutfs archive kit --install KIT", or copy it from `
+      + 'another host');
+  });
+}
+
+/**
+ * The policy may have gained a target or a key since this host's join file was written. The check
+ * comes last, so that the services start without a key. A dump fails without one, and its service
+ * cannot name the cause.
+ */
+export async function withKeysCheck(s: Setup, services: readonly Step[]): Promise<Step[]> {
+  const explained = (step: Step): Step => ({ ...step,
+    run: async () => {
+      try {
+        await step.run();
+      } catch (e) {
+        await checkTargetKeys(s);
+        throw e;
+      }
+    } });
+
+  return [...services.map((step) => (step.name === 'dump' ? explained(step) : step)),
+    { name: 'target_keys', text: 'Verify that this host has the keys of all targets',
+      isDone: isMountedAt(s.dir) && await currentKit(s).then(() => true, () => false),
+      run: () => checkTargetKeys(s) }];
 }
 
 /** A missing or damaged join file has none, and is replaced. */

@@ -13,7 +13,8 @@ import { isSameDevice } from '../../env/device/writers.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { readSafe } from '../../env/os/proc.js';
-import { listMounts, mountAt } from '../../env/os/rundir.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { isLeaving, listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
@@ -39,6 +40,15 @@ const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
 const nameOf = (option: string): string => splitElement(option).name;
 export const keyPathOf = (s: Setup): string => join(s.configDir, 'cluster.key');
 
+/** Such a mount is no longer in the mount table, but its daemon still has the devices. */
+export function checkNotLeaving(mounts: readonly MountInfo[]): void {
+  const leaving = mounts.find(isLeaving);
+  if (leaving === undefined) return;
+
+  refuse(`${leaving.mountPoint} is still being unmounted: wait for that; if the other hosts need `
+    + 'it for their quorum, unmount the volume there too, or mount another member');
+}
+
 /** @returns whether the volume is mounted there @throws if anything else is in the way */
 export async function checkMountPoint({ dir }: Setup, d: Devices, isListed: boolean):
 Promise<boolean> {
@@ -48,6 +58,7 @@ Promise<boolean> {
   }
   const other = m ?? listMounts().find((o) => o.alive && isSameDevice(o.metaDevice, d.meta));
   if (other !== undefined) {
+    checkNotLeaving([other]);
     refuse(`${other.dataDevice} is mounted on ${other.mountPoint}: unmount it first`);
   }
   if (isListed && await isDeadVolume(dir)) return false;

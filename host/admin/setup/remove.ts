@@ -37,8 +37,8 @@ import {
 } from './remove/volume.js';
 import { DUMP_DIR } from './services.js';
 import {
-  configSteps, keptPaths, kitSteps, otherConfiguration, otherVolumeDirs, removeIfEmpty,
-  stagingDirOf, stagingPath,
+  FSTAB_RECORD, configSteps, keptPaths, kitSteps, otherConfiguration, otherVolumeDirs,
+  removeIfEmpty, stagingDirOf, stagingPath,
 } from './set_aside.js';
 import { planUpdatedbRemoval } from './updatedb.js';
 
@@ -76,7 +76,7 @@ function fstabStep(s: Setup, lines: readonly string[]): Step {
     text: [`Remove the line from ${FSTAB}, and keep it with the keys`, ...lines].join('\n'),
     run: () => {
       checkUnmounted(s);
-      createFile(stagingPath(s.configDir, 'fstab'), encodePath(`${lines.join('\n')}\n`));
+      createFile(stagingPath(s.configDir, FSTAB_RECORD), encodePath(`${lines.join('\n')}\n`));
       replaceFstab(fstabLines().filter((line) => entryOf(line, s.dir) === undefined).join('\n'));
     } };
 }
@@ -145,11 +145,15 @@ function returnNote(s: Setup, volume: Volume, kept: string): string[] {
 
   const [meta, data, dir] = [devices.meta, devices.data, s.dir].map((path) => shellWord(path));
   const ownJoinFile = joinPathOf({ configDir: kept });
-  const command = isCluster(volume)
-    ? `scoutfs setup --join ${fs.existsSync(ownJoinFile) ? ownJoinFile : 'FILE'}`
-    : `cp -rn ${kept}/. ${s.configDir} && scoutfs setup`;
+  // An interrupted setup of another volume leaves its own keys, which `cp -n` would keep.
+  const clear = `! findmnt -sM ${dir} && scoutfs setup --remove ${dir}`;
+  const [command, condition] = isCluster(volume)
+    ? [`scoutfs setup --join ${fs.existsSync(ownJoinFile) ? ownJoinFile : 'FILE'}`,
+      'with --force if no other host is running']
+    : [`${clear} && cp -rn ${kept}/. ${s.configDir} && scoutfs setup`,
+      `while ${FSTAB} has no line for ${s.dir}`];
   return [`The volume on ${devices.meta} and ${devices.data} and its archive are kept. To use `
-    + `them here again${isCluster(volume) ? ' (with --force if no other host is running)' : ''}:`,
+    + `them here again (${condition}):`,
   `  ${command} --meta ${meta} --data ${data} ${dir}`];
 }
 
@@ -179,12 +183,16 @@ function hasTraces(s: Setup): boolean {
     dumpStemsOf(s.dir).length > 0;
 }
 
-/** @returns no steps if the mount point is not set up */
+/** @returns no steps after a completed removal @throws if the mount point was never set up */
 export async function planRemoval(s: Setup): Promise<Removal> {
   const { dir, configDir } = s;
   const fstab = parseFstab(fstabLines().join('\n'));
   const lines = fstabLines().filter((line) => entryOf(line, dir) !== undefined);
-  if (lines.length === 0 && !hasTraces(s)) return { steps: [], notes: () => [] };
+  if (lines.length === 0 && !hasTraces(s)) {
+    if (keptPaths(s).dirs.length > 0) return { steps: [], notes: () => [] };
+    refuse(`${dir} is not set up on this host, and no earlier removal has kept its files: check `
+      + `the path against ${FSTAB}`);
+  }
 
   const entry = fstab.find((e) => e.dir === dir && e.isScoutfs);
   const otherLines = fstab.filter((e) => e.dir !== dir);
@@ -195,7 +203,7 @@ export async function planRemoval(s: Setup): Promise<Removal> {
   await checkResponsive(s);
 
   // An interrupted run has moved the lines to the keys. The newest volume has the last one.
-  const earlier = [...readSafe(join(stagingDirOf(configDir), 'fstab')).split('\n'), ...lines]
+  const earlier = [...readSafe(join(stagingDirOf(configDir), FSTAB_RECORD)).split('\n'), ...lines]
     .map((line) => entryOf(line, dir)).findLast((e) => e !== undefined);
   const volume = await findVolume(s, entry ?? (hasMount(dir) ? undefined : earlier));
   const { devices, membership } = volume;

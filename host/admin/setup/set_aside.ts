@@ -5,7 +5,7 @@
  *   /root/scoutfs-NAME.kit  ->  scoutfs-NAME.removed-TIME.kit
  *
  * Invariants
- *   - no file is deleted or overwritten, because this host cannot see whether another copy exists
+ *   - no key is deleted or overwritten, because this host cannot see whether another copy exists
  *   - a file that another volume of this host names stays in place
  *   - NAME.removing exists only while a run is unfinished, and the next run continues with it
  */
@@ -35,6 +35,9 @@ const POLICY_NAME = basename(policyPathOf({ configDir: '' }));
 const POLICY_WAIT_MS = 30_000;
 /** Only ENOENT shows that a volume has no archive. */
 const READ_POLICY = 'LC_ALL=C stat "$1" 2>&1 | grep -q "No such file" || { shift; exec "$@"; }';
+
+/** Has the lines that a removal took out of fstab. */
+export const FSTAB_RECORD = 'fstab';
 
 export const stagingDirOf = (configDir: string): string => `${configDir}.removing`;
 
@@ -144,6 +147,12 @@ function filesIn(dir: string): string[] {
     .filter((path) => !fs.lstatSync(path).isDirectory());
 }
 
+/** The command that restores a volume also copies this record, which then needs no second place. */
+function isCopiedRecord(s: Setup, path: string): boolean {
+  return basename(path) === FSTAB_RECORD &&
+    keptPaths(s).dirs.some((dir) => readSafe(join(dir, FSTAB_RECORD)) === readSafe(path));
+}
+
 /**
  * @param used text that names the files which must stay
  * @param isDue an earlier step will add a file to the staging directory
@@ -162,7 +171,10 @@ export function configSteps(s: Setup, configDir: string, used: string, isDue = f
   return [{ name: 'set_aside', isDone: false,
     text: [`Move the keys and the configuration to ${kept}`, ...moving].join('\n'),
     run: () => {
-      for (const path of moving) setAside(configDir, path);
+      for (const path of moving) {
+        if (isCopiedRecord(s, path)) fs.unlinkSync(path);
+        else setAside(configDir, path);
+      }
       removeIfEmpty(configDir);
       if (isPresent(staging)) move(staging, kept);
     } }];

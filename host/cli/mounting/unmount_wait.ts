@@ -27,7 +27,7 @@ const QUERY_EVERY_MS = 500;
 const QUERY_LIMIT_MS = 1000;
 
 const LEAVES_LAST = 'the last quorum members leave together, after all other mounts: unmount ' +
-  'those too';
+  'those too, or mount another member';
 
 /**
  * The kinds of wait and their messages; '' if the user cannot act on it. Root causes come before

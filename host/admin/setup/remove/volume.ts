@@ -11,7 +11,7 @@ import { isLocalAddr } from '../../../env/host_addr.js';
 import { keepingAlive } from '../../../env/keep_alive.js';
 import { mountOn } from '../../../env/os/mount_table.js';
 import type { MountInfo } from '../../../env/os/rundir.js';
-import { isLeaving, listMounts, mountAt } from '../../../env/os/rundir.js';
+import { listMounts, mountAt } from '../../../env/os/rundir.js';
 import type { FstabEntry } from '../../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, optionOf } from '../../../mount/fstab.js';
 import { precisionText } from '../../../observe/archive/agent_report.js';
@@ -24,6 +24,7 @@ import { retryUnitOf } from '../../units.js';
 import { whyBlocked } from '../cluster_blocked.js';
 import { checkNotBusy, isMountedAt, unmount } from '../cluster_mount.js';
 import { isLoopback } from '../members.js';
+import { checkNotLeaving } from '../mount.js';
 import type { Devices, Setup, Step } from '../plan.js';
 import { refuse } from '../plan.js';
 import { storedArchive } from '../stored_archive.js';
@@ -87,10 +88,7 @@ export async function checkResponsive(s: Setup): Promise<void> {
   if (mountOn(dir)?.type === 'scoutfs') {
     refuse(`upstream's kernel module has mounted ${dir}: unmount it first`);
   }
-  if (daemonsOf(dir).some(isLeaving)) {
-    refuse(`${dir} is still being unmounted: wait for that; the last members of a cluster leave `
-      + 'together, so unmount the volume on the other hosts too');
-  }
+  checkNotLeaving(daemonsOf(dir));
   if (!isMountedAt(dir)) return;
 
   const cause = await whyBlocked(s);
