@@ -35,9 +35,21 @@ export interface System {
 /** @param dir a temporary directory */
 export type SystemMaker = (dir: string, net: NetHosts) => System;
 
+/**
+ * Shell code for `System.prepare`. It keeps the dump, the scrub and the system's own scheduled jobs
+ * from starting, so that a test does not depend on the time of day. A test starts those it needs.
+ */
+export const POSTPONE_TIMERS = String.raw`
+enabled=$(find /etc/systemd/system -name '*.timer' -printf '%f ')
+for timer in scoutfs-{dump@,scrub}.timer $enabled; do
+  dir=/usr/local/lib/systemd/system/$timer.d; mkdir -p $dir
+  printf '[Timer]\nOnCalendar=\nOnCalendar=2199-01-01\n' >$dir/test.conf
+done`;
+
 const MINIMAL: System = { tree: '/', prepare: String.raw`set -e
 rm -rf /{etc,lib}/systemd/system/*.wants /var/lib/apt/lists/* /etc/apt/sources.list{,.d/*} \
   /var/lib/man-db/auto-update /usr/{,local/}bin/node /etc/scoutfs /var/log/scoutfs
+${POSTPONE_TIMERS}
 mkdir -p /etc/systemd/system{/multi-user.target.wants,-generators}
 printf '[Service]\nPrivateMounts=yes\nExecStart=tail -f /dev/null\n' \
   >/lib/systemd/system/sandboxed.service

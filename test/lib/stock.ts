@@ -2,13 +2,13 @@
  * An unmodified Debian as the system of a test host. `scripts/stock-debian` installs the tree.
  *
  * It gets only what an installer would configure: a name, an address and root's ssh key. Each
- * command of a test is an ssh login, and ifupdown takes the network down at shutdown. A test
- * starts our dump and scrub itself, so that its course does not depend on the time of day.
+ * command of a test is an ssh login, and ifupdown takes the network down at shutdown.
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { System } from './machines.js';
+import { POSTPONE_TIMERS } from './machines.js';
 import { skipWithout } from './mounted.js';
 import type { NetHosts } from './netns.js';
 import { skipWithoutSingleHost } from './single_host.js';
@@ -44,10 +44,7 @@ export function stockSystem(dir: string, net: NetHosts, link: string): Required<
     printf '127.0.0.1 localhost\n%s %s.example.com %s\n' "$2" "$1" "$1" >/etc/hosts
     printf 'auto ${link}\niface ${link} inet static\naddress %s/24\n' "$2" \
       >/etc/network/interfaces.d/${link}
-    for timer in scoutfs-dump@ scoutfs-scrub; do
-      dir=/etc/systemd/system/$timer.timer.d; mkdir $dir
-      printf '[Timer]\nOnCalendar=\nOnCalendar=2199-01-01\n' >$dir/test.conf
-    done
+    ${POSTPONE_TIMERS}
     install -d -m 700 /root/.ssh
     echo '${fs.readFileSync(`${key}.pub`, 'utf8')}' >/root/.ssh/authorized_keys`;
   const login = (address: string): string[] => [...net.hubPrefix, 'ssh', '-F', 'none', '-i', key,
