@@ -8,6 +8,8 @@ const ALWAYS = `\
 # The package enables no unit, so deb-systemd-helper has no state to undo. Removal stops and
 # disables the units that the administrator has enabled, and only if systemd is running.
 scoutfs: maintainer-script-calls-systemctl [prerm:*]
+# A scoutfs from npm can come first in PATH, and be another version than the units that it starts.
+scoutfs: command-with-path-in-maintainer-script /usr/bin/scoutfs * [postinst:*]
 # An archive agent serves one mount, and starts with that mount's unit.
 scoutfs: systemd-service-file-refers-to-unusual-wantedby-target %i.mount [*]
 `;

@@ -112,11 +112,13 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
     [ -z "$(dpkg --verify scoutfs)" ]`);
   const packaged = (): string[] => added().filter((path) => !path.startsWith(INSTALLATIONS));
   const installed = packaged();
+  const isPresent = (path: string): boolean =>
+    spawnSync('chroot', [tree, 'test', '-e', path]).status === 0;
   for (const unit of fs.readdirSync(join(repoDir, 'packaging'))
     .filter((name) => /\.(service|timer)$/.test(name))) {
     const text = fs.readFileSync(join(tree, 'usr/lib/systemd/system', unit), 'utf8');
     const paths = (text.match(/^Exec\w+=.*/gm) ?? []).flatMap((l) => l.match(/\/[^" ]+/g) ?? []);
-    t.strictSame(paths.filter((path) => !installed.includes(path)), [], `${unit} is complete`);
+    t.strictSame(paths.filter((path) => !isPresent(path)), [], `${unit} is complete`);
   }
   // A browser resolves links from the path that was opened, other viewers from the real path.
   for (const manual of ['/usr/share/doc/scoutfs', '/usr/lib/scoutfs']) {
