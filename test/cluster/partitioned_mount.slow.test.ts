@@ -25,7 +25,7 @@ async function startCluster() {
     SimMount.start(world.host((slotNr ?? SLOTS) + 1), volume, { slotNr, background: false });
 
   const members = await world.run(Promise.all([0, 1, 2].map(start)));
-  const isLeader = (m: SimMount): boolean => m.client.ownMember.handle?.serverStatus === 'up';
+  const isLeader = (m: SimMount): boolean => m.client.member?.isLeader === true;
   const mounts = {
     'a follower': members.find((m) => !isLeader(m)),
     'the leader': members.find(isLeader),
@@ -54,7 +54,7 @@ for (const role of ['a follower', 'the leader', 'a mount without a slot'] as con
       await world.clock.advance(STEP_MS);
       answers.push(...await probe());
     }
-    t.ok(victim.client.lease.isOutdated, 'a later leader has started');
+    t.ok(victim.client['lease'].isOutdated, 'a later leader has started');
     t.ok((await world.run(recordedMounts(env, 'meta'))).mounts.some((m) => m.rid === rid));
     t.strictSame(answers, Array<string>(STEPS).fill(rid), 'it has answered every probe');
 
