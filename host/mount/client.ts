@@ -33,7 +33,7 @@ import {
   NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD, NET_CMD_SYNC_LOG_LEASE, U64, commandName,
   decode, encode,
 } from '../net/messages.js';
-import { KEY_MISMATCH } from '../net/key/cluster_key.js';
+import { KEY_MISMATCH, KEY_NOT_OFFERED, serverLacksKey } from '../net/key/cluster_key.js';
 import type { ClientIdentity } from '../net/net_client.js';
 import { NetClient } from '../net/net_client.js';
 import type { NetRequest } from '../net/peer.js';
@@ -115,6 +115,8 @@ export class Client {
   private ended = false;
   private lookupFailures = 0;
   private keyMismatches = 0;
+  /** The server and term of the last connection, if that was closed without a key offer. */
+  private closedWithoutOffer: string | null = null;
   private loopDone: Promise<void> = Promise.resolve();
   private leave: (() => void) | null = null;
   private wake: (() => void) | null = null;
@@ -520,7 +522,8 @@ export class Client {
     const served = this.conn.serve(socket, at.isForeign);
     // Stopped while connecting: close the new socket.
     if (this.isEnded()) this.conn.breakSocket();
-    const { useful, error } = await served;
+    const { useful, error: closedWith } = await served;
+    const error = this.causeOfClose(at, closedWith);
     this.lostSinceMs ??= this.d.clock.monotonicMs();
     this.lostWhy = `lost ${endpointString(at)}: ${error?.message ?? 'closed by the server'}`;
     const more = this.isEnded() ? null : this.losses.take();
@@ -534,6 +537,14 @@ export class Client {
       }), this.keyMismatches);
     }
     return useful;
+  }
+
+  /** A leader that stops closes one connection without a key offer. One without a key closes all. */
+  private causeOfClose(at: FoundServer, error: ScoutfsError | null): ScoutfsError | null {
+    const server = `${endpointString(at)} ${at.term ?? 0}`;
+    const previous = this.closedWithoutOffer;
+    this.closedWithoutOffer = error?.code === KEY_NOT_OFFERED ? server : null;
+    return previous === server && error?.code === KEY_NOT_OFFERED ? serverLacksKey() : error;
   }
 
   private async connect(at: Endpoint): Promise<TcpSocket> {

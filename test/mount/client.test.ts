@@ -6,12 +6,16 @@ import t from 'tap';
 import * as F from '../../host/core/format.js';
 import { keyZeros } from '../../host/core/keys.js';
 import type { Endpoint } from '../../host/env/net.js';
+import { realRandom } from '../../host/env/random.js';
 import { Client } from '../../host/mount/client.js';
+import { ClusterKey } from '../../host/net/key/cluster_key.js';
+import { KeyRing } from '../../host/net/key/key_ring.js';
+import { requireKey } from '../../host/net/key/keyed_net.js';
 import { LockGrant, LockPlain, U64, encode } from '../../host/net/messages.js';
 import { NetServer } from '../../host/net/net_server.js';
 import type { NetRequest } from '../../host/net/peer.js';
 import { Counters } from '../../host/observe/counters.js';
-import { silentLog } from '../../host/observe/log.js';
+import { makeLog } from '../../host/observe/log.js';
 import { SimClock, settle } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';
 
@@ -29,12 +33,26 @@ class World {
   readonly counters = new Counters();
   /** Called when the server's host did not respond. */
   readonly unreachable: number[] = [];
+  readonly logged: string[] = [];
+  readonly mismatches: string[] = [];
+  term = 0;
+  hasKey = false;
+  private readonly plain = this.net.host(2);
+  private readonly keyed = requireKey(this.plain, {
+    clock: this.clock, random: realRandom, peers: [], refused: () => undefined,
+    ring: new KeyRing([new ClusterKey(new Uint8Array(32)).forVolume(1n)]),
+  });
+
   readonly client = new Client({
-    clock: this.clock, net: this.net.host(2), log: silentLog, counters: this.counters, silenceTimeoutMs: 24_000,
+    clock: this.clock, counters: this.counters, silenceTimeoutMs: 24_000,
+    net: { ...this.keyed,
+      connect: (...args) => (this.hasKey ? this.keyed : this.plain).connect(...args) },
+    log: makeLog('info', (level, text) => { this.logged.push(`${level} ${text}`); }),
+    keyMismatch: ({ message }) => { this.mismatches.push(message); },
     identity: { fsid: 1n, fmtVers: 2, rid: RID, quorum: false },
     findServer: async () => {
       this.attempts++;
-      return AT;
+      return { ...AT, term: this.term };
     },
     isMounted: async () => this.mounted,
     unreachable: () => { this.unreachable.push(this.clock.monotonicMs()); },
@@ -89,6 +107,29 @@ t.test('a host that does not respond for five seconds is reported', async (t) =>
   await w.clock.advance(400);
   const [firstMs = 0] = w.unreachable;
   t.ok(firstMs >= cutMs + 5000 && firstMs <= cutMs + 5200);
+  await w.client.force();
+});
+
+t.test('a leader that stops before it offers its key is not a key mismatch', async (t) => {
+  const w = new World();
+  w.hasKey = true;
+  w.client.start();
+
+  for (w.term = 1; w.term <= 3; w.term++) {
+    const listener = await w.net.listen(AT, 0, (socket) => {
+      void listener.close();
+      socket.destroy();
+    });
+    await w.clock.advance(1000);
+  }
+  t.match(w.logged.join('\n'), 'client: lost');
+  t.notMatch(w.logged.join('\n'), /mismatch|warn/);
+  t.strictSame(w.mismatches, []);
+
+  await w.serve(w.term);
+  await w.clock.advance(60_000);
+  t.match(w.mismatches[0], /cluster key mismatch: .* no cluster_key option/, 'one without a key is');
+  t.match(w.logged.join('\n'), /warn .*cluster key mismatch/);
   await w.client.force();
 });
 

@@ -23,6 +23,8 @@ const KEY_LINE = new RegExp(`^${KEY_PREFIX}([0-9a-f]{${2 * KEY_BYTES}})$`, 'i');
 export const KEYED_MAGIC = Buffer.from('SCOUTKY1');
 /** The code of errors that mean that two nodes have no key in common. */
 export const KEY_MISMATCH = 'CLUSTER_KEY';
+/** The code for a server that has closed without an offer: it has no key, or it is stopping. */
+export const KEY_NOT_OFFERED = 'CLUSTER_KEY_NOT_OFFERED';
 
 /** The secrets of one key on one volume. Plain data, so that it can be sent to a thread. */
 export interface VolumeKey {
@@ -103,6 +105,12 @@ export const PEER_HAS_KEY =
 
 export function keyMismatch(why: string): ScoutfsError {
   return new ScoutfsError(KEY_MISMATCH, 'EACCES', { message: `${MISMATCH_TEXT}: ${why}` });
+}
+
+/** For a server that keeps closing connections with KEY_NOT_OFFERED. */
+export function serverLacksKey(): ScoutfsError {
+  return keyMismatch('the peer closed the connection without offering a key: it has no ' +
+    'cluster_key option, or its peer_networks exclude this host');
 }
 
 export function noCommonKey(theirs: readonly string[], ours: readonly string[]): ScoutfsError {

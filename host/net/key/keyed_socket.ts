@@ -22,12 +22,11 @@ import { createHmac } from 'node:crypto';
 import type { Endpoint, TcpEvents, TcpSocket } from '../../env/net.js';
 import { endpointString } from '../../env/net.js';
 import type { TlsRole } from '../../env/tls_psk.js';
-import type { ScoutfsError } from '../../observe/errors.js';
-import { errnoError } from '../../observe/errors.js';
+import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Side } from '../messages.js';
 import type { VolumeKey } from './cluster_key.js';
 import {
-  KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, isKeyed, keyMismatch, noCommonKey,
+  KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, KEY_NOT_OFFERED, isKeyed, keyMismatch, noCommonKey,
 } from './cluster_key.js';
 import type { KeyRing } from './key_ring.js';
 
@@ -205,8 +204,8 @@ export class KeyedSocket implements TcpSocket {
       }: the peer belongs to another volume or lacks that key, or the connection is relayed`);
     }
     if (this.side === 'client' && this.state === 'offer' && error?.errno !== 'ETIMEDOUT') {
-      return keyMismatch('the peer closed the connection without offering a key: it has no ' +
-        'cluster_key option, or its peer_networks exclude this host');
+      return new ScoutfsError(KEY_NOT_OFFERED, 'ECONNRESET',
+        { message: 'closed by the server before the handshake' });
     }
     return error ?? errnoError('ECONNRESET', 'closed before the key handshake was complete');
   }
