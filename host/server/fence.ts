@@ -33,6 +33,10 @@ const RECHECK_POLLS = 10;
 const UNCLEAR_PAUSES = 120;
 /** How many times it probes a mount that answers, or through a device that fails. */
 const PROBES_MAX = 20;
+/** `doctor` takes the address from the log. */
+const mountText = ({ rid, ipv4Addr }: { rid: bigint; ipv4Addr: number }): string =>
+  `mount ${hex16(rid)} at ${ipv4String(ipv4Addr)}`;
+
 const UNCLEAR = ': it may be served by a process that cannot be seen from here (another ' +
   'container, or a host with the same address?): stop that process, or write 1 to the ' +
   'request\'s fenced file once it is gone';
@@ -185,6 +189,11 @@ export class FenceRequests {
     return active.length > 0 && active.every((r) => r.error);
   }
 
+  /** Names the mounts whose requests have failed. */
+  failedMounts(): string {
+    return [...this.requests.values()].filter((r) => r.error).map(mountText).join(', ');
+  }
+
   /** The requests that are not fenced yet. */
   pending(): Pending[] {
     return [...this.requests.values()].filter((r) => !r.fenced).map((r) => ({
@@ -226,8 +235,7 @@ export class FenceRequests {
 
   private failure(errno: 'ETIMEDOUT' | 'EIO', r: Request, what: string): ScoutfsError {
     return new ScoutfsError('FENCE_FAILED', errno, {
-      message: `${what} mount ${hex16(r.rid)} at ${ipv4String(r.ipv4Addr)}${
-        r.isUnclear ? UNCLEAR : ''}`,
+      message: `${what} ${mountText(r)}${r.isUnclear ? UNCLEAR : ''}`,
     });
   }
 }

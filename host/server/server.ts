@@ -500,7 +500,9 @@ export class Server {
     this.fenceAgain = false;
     for (;;) {
       if (this.state !== 'up' || this.running === null) return;
-      if (fences.failed) throw errnoError('EIO', 'a mount could not be fenced');
+      if (fences.failed) {
+        throw errnoError('EIO', `a mount could not be fenced: ${fences.failedMounts()}`);
+      }
       const rid = fences.nextFenced();
       if (rid === null) return;
       const { syncLogs } = this.running;

@@ -8,6 +8,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { areDevicesTested, deviceFindings } from '../../host/admin/doctor/fence_devices.js';
 import type { Facts } from '../../host/admin/doctor/finding.js';
+import { VOLUME_CHECKS } from '../../host/admin/doctor/volume_checks.js';
 import { parseAgentTable } from '../../host/admin/fencing/agent_table.js';
 import { loadedLines } from '../../host/admin/fencing/check.js';
 import { defaultFencedConfig } from '../../host/admin/fencing/config.js';
@@ -86,6 +87,32 @@ t.test('a failed device is retried rarely, and a repair ends the finding', async
   fs.writeFileSync(join(s.dir, 'repaired'), '');
   await s.run(60);
   t.equal(s.doctor(), '', 'a repaired device');
+});
+
+t.test('a logged failure of fencing is a note once the device has passed a later test', async (t) => {
+  const s = setUp(t, 'valid');
+  const levels = (...addrs: string[]): string[] => {
+    const mounts = addrs.map((addr) => `mount 9 at ${addr}`).join(', ');
+    const lines = [`a mount could not be fenced: ${mounts}; stopping it`,
+      'the fence agent failed for mount 9 at 10.0.0.2']
+      .map((text) => ({ level: 'error', time: '1970-01-01T00:10:00.000Z', text }));
+    const logs = [{ path: '/log', sizeBytes: 1, text: '', lines }];
+    const found = VOLUME_CHECKS.find(({ name }) => name === 'logs')?.find({ ...s.facts(), logs });
+    return [...new Set(found?.map(({ level }) => level))];
+  };
+
+  await s.run(20);
+  t.strictSame(levels('10.0.0.2'), ['warning'], 'not after an earlier test');
+
+  s.reload('wrong');
+  await s.run(1);
+  t.strictSame(levels('10.0.0.2'), ['warning'], 'not after a failed test');
+
+  s.reload('valid');
+  await s.run(1);
+  t.strictSame(levels('10.0.0.2'), ['note']);
+  t.strictSame(levels('10.0.0.3', '10.0.0.2'), ['warning'], 'not for a host without a device');
+  t.strictSame(levels(), ['warning'], 'not for an unknown host');
 });
 
 t.test('a cancelled test has no result, and is repeated', async (t) => {

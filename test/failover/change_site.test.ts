@@ -38,8 +38,6 @@ const INSTALL = 'dpkg -i scoutfs_*.deb';
 const JOIN = manualBlock('cluster.md', 'setup --join');
 const COMPARE = `diff -r ${EXPECTED} ${DIR}/files`;
 const RELEASE = `scoutfs archive release ${DIR}/files/*/*/cold`;
-/** `doctor` quotes logged errors for a day. */
-const LOGGED_FENCE_FAILURE = /^warning +logs .*(could not be fenced|the fence agent failed)/;
 
 /** As cluster.md says, `setup` exits with 5 until its command has run on the other hosts. */
 const acceptWaiting = (script: string): string =>
@@ -122,15 +120,14 @@ async function compareFiles(t: Test, hosts: readonly [Machine, ...Machine[]],
   if (source === 'the bucket alone') await first.run('mv /backup/{away,near}');
 }
 
-async function checkHealth(t: Test, hosts: readonly Machine[], hasFenced: boolean): Promise<void> {
+async function checkHealth(t: Test, hosts: readonly Machine[]): Promise<void> {
   // The agents' reports lag. The log is judged afterwards, because waiting does not clear it.
   const outputs = await onAll(hosts, waitFor(`text=$(scoutfs doctor --quiet); status=$?
     echo "$text"
     ((status == 0)) || { ((status == 1)) && ! grep -vq '^warning *logs ' <<<$text; }`));
   const findings = outputs.flatMap((text) => text.split('\n')).filter((line) => line !== '');
 
-  t.strictSame(findings.filter((line) => !(hasFenced && LOGGED_FENCE_FAILURE.test(line))), [],
-    'doctor finds nothing');
+  t.strictSame(findings, [], 'doctor finds nothing');
 }
 
 async function updateKit({ hosts: [, node2], guide }: Rig): Promise<void> {
@@ -294,7 +291,7 @@ t.test('Change a site', { skip }, async (t) => {
       await change(t, rig);
       await addFiles(hosts, change.name);
       await compareFiles(t, hosts, source);
-      await checkHealth(t, hosts, change === replaceHost);
+      await checkHealth(t, hosts);
     });
   }
   checkNoPlainText(t, rig.garage);

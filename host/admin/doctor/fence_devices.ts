@@ -6,6 +6,7 @@
  *   - only a recent test of a line that the running daemon has loaded counts as passed
  */
 import { basename } from 'node:path';
+import { timeText } from '../../env/clock.js';
 import { pidPath, procRoot } from '../../env/os/proc.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { ageText } from '../../util/text.js';
@@ -78,6 +79,16 @@ export function deviceFindings(f: Facts): Finding[] {
 
   return [note('untested', '', `the state of the fence devices is unknown: ${f.isRoot
     ? 'the running scoutfs-fenced reports no tests' : 'only root can read it'}`, CHECK)];
+}
+
+/** Whether the host has fence devices, and the last test of each has passed after a log's `time`. */
+export function hasPassedSince({ system }: Facts, addr: string, time: string): boolean {
+  const lines = daemonStatus(system)?.lines.filter(({ addrs }) => addrs.includes(addr)) ?? [];
+  return lines.length > 0 && lines.every(({ key, fault }) => {
+    const test = readLineTest(system, key);
+    return fault === null && test?.failure === null &&
+      timeText({ sec: test.sec, nsec: 0 }).replace(' ', 'T') > time;
+  });
 }
 
 /** Whether the lack of a finding shows that the devices work. */

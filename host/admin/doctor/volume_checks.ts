@@ -12,6 +12,7 @@ import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { bytesText, counted, hex16 } from '../../util/text.js';
 import { fieldsOf } from '../cluster_view.js';
 import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT } from '../../disk/sync_log/read.js';
+import { hasPassedSince } from './fence_devices.js';
 import { clusterKey } from './key_check.js';
 import type { Check, Facts, Finding, LogLine, MountFacts, VolumeFacts } from './finding.js';
 import { hostOf, note, problem, warning } from './finding.js';
@@ -291,6 +292,20 @@ const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced w
 /** The error is reported after the cluster has continued, because a fence program has no test. */
 const FENCE_ADVICE = 'make sure that fencing works before the next host fails (for fence ' +
   'devices, run scoutfs fenced --check); this warning ends 24 hours after the last error';
+const TESTED_ADVICE = 'the fence device has passed its test since; the test does not power off';
+/** After a colon, the message gives another cause than the device. */
+const FAILED_ADDR = /(?<= mount [0-9a-f]+ at )[\d.]+(?![\d.:])/g;
+
+/** Whether the device of each host that could not be fenced has passed a test since. */
+function areFenceErrorsResolved(f: Facts, errors: readonly LogLine[]): boolean {
+  const lastTimes = new Map<string, string>();
+  for (const { text, time } of errors.filter((line) => FENCE_ERROR.test(line.text))) {
+    const addrs = text.match(FAILED_ADDR);
+    if (addrs === null) return false;
+    for (const addr of addrs) lastTimes.set(addr, time);
+  }
+  return [...lastTimes].every(([addr, time]) => hasPassedSince(f, addr, time));
+}
 
 /** A scrub does not read sync logs, which are in free blocks. */
 function corruptionAdvice(message: string): string {
@@ -312,14 +327,19 @@ const logs: Check = {
   okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
   find: (f) => f.logs.flatMap(({ path, sizeBytes, lines }) => {
     const found: Finding[] = [];
-    const kinds = kindsOf(lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l)));
+    const errors = lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l));
+    const isResolved = areFenceErrorsResolved(f, errors);
+    const kinds = kindsOf(errors);
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
-      const isCorrupt = CORRUPTION.test(last.text);
-      const isFenceError = FENCE_ERROR.test(last.text);
-      found.push((isCorrupt ? problem : warning)(isFenceError ? 'fence_error' : 'error', path,
-        `${nr === 1 ? '' : `${nr} times, last `}${
-        last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-        isCorrupt ? corruptionAdvice(last.text) : isFenceError ? FENCE_ADVICE : ''));
+      const id = FENCE_ERROR.test(last.text) ? 'fence_error' : 'error';
+      const text = `${nr === 1 ? '' : `${nr} times, last `}${
+        last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`;
+
+      if (CORRUPTION.test(last.text)) {
+        found.push(problem(id, path, text, corruptionAdvice(last.text)));
+      } else if (id === 'error') found.push(warning(id, path, text));
+      else if (isResolved) found.push(note(id, path, text, TESTED_ADVICE));
+      else found.push(warning(id, path, text, FENCE_ADVICE));
     }
     const more = kinds.length - MESSAGES_MAX;
     if (more > 0) {
