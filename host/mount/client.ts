@@ -539,7 +539,7 @@ export class Client {
     return useful;
   }
 
-  /** A leader that stops closes one connection without a key offer. One without a key closes all. */
+  /** A stopping leader closes one connection without an offer. One without a key closes all. */
   private causeOfClose(at: FoundServer, error: ScoutfsError | null): ScoutfsError | null {
     const server = `${endpointString(at)} ${at.term ?? 0}`;
     const previous = this.closedWithoutOffer;

@@ -81,7 +81,7 @@ export function deviceFindings(f: Facts): Finding[] {
     ? 'the running scoutfs-fenced reports no tests' : 'only root can read it'}`, CHECK)];
 }
 
-/** Whether the host has fence devices, and the last test of each has passed after a log's `time`. */
+/** Whether the host has fence devices, and each has passed its last test after a log's `time`. */
 export function hasPassedSince({ system }: Facts, addr: string, time: string): boolean {
   const lines = daemonStatus(system)?.lines.filter(({ addrs }) => addrs.includes(addr)) ?? [];
   return lines.length > 0 && lines.every(({ key, fault }) => {
