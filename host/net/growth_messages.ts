@@ -49,7 +49,9 @@ export interface GrowthReport {
 
 const HEAD_BYTES = 8;
 const ENTRY_BYTES = 32;
-const [ADDR_AT, STATE_AT, SIZES_AT] = [8, 12, 16];
+const ADDR_AT = 8;
+const STATE_AT = 12;
+const SIZES_AT = 16;
 const MOUNTS_MAX = Math.floor((PAYLOAD_BYTES_MAX - HEAD_BYTES) / ENTRY_BYTES);
 
 export function growthReport(isRefused: boolean, all: readonly UnconfirmedMount[]): GrowthReport {

@@ -1,16 +1,12 @@
 /**
- * A mount's part in the growth of its volume: it requests growth, and reports a device of its own
- * that has become too small.
+ * A mount's request for the growth of its volume.
  *
- * Invariants
- *   - GROW_VOLUME goes only to a leader that has confirmed it. After a failover the command is
- *     chosen again; repeating it is safe, because equal totals change nothing
- *   - a device that is too small is logged once, and again only after it has been large enough
+ * Invariant: GROW_VOLUME goes only to a leader that has confirmed it. After a failover the command
+ * is chosen again; repeating it is safe, because equal totals change nothing.
  *
  * Spec: server.md 4.7.
  */
-import type { NetResizeDevices, SuperBlock } from '../core/format.js';
-import { isShortDeviceError } from '../disk/short_device.js';
+import type { NetResizeDevices } from '../core/format.js';
 import type { Client } from '../mount/client.js';
 import type { DeviceSizes, GrowthReport, UnconfirmedMount } from '../net/growth_messages.js';
 import { NO_SIZES, growthReport } from '../net/growth_messages.js';
@@ -42,8 +38,6 @@ interface GrowthResult {
 export class MountGrowth {
   /** The contents of `debug/growth`. */
   lastOutcome = '';
-  /** The error that was logged for a device that is still too small. */
-  private shortDevice: string | null = null;
 
   constructor(private readonly d: GrowthDeps) {}
 
@@ -65,26 +59,6 @@ export class MountGrowth {
     const refusal = growthRefusal(totals, report);
     record(true, refusal.message);
     throw refusal;
-  }
-
-  /** Passes on a read of the super block, which compares the volume's totals with the devices. */
-  async watch(reading: Promise<SuperBlock>): Promise<SuperBlock> {
-    const { log } = this.d;
-    try {
-      const sb = await reading;
-      if (this.shortDevice === null) return sb;
-
-      log.info('the devices have the size of the volume again');
-      this.d.sizes();
-      this.shortDevice = null;
-      return sb;
-    } catch (e) {
-      if (isShortDeviceError(e) && this.shortDevice !== e.message) {
-        this.shortDevice = e.message;
-        log.error(e.message);
-      }
-      throw e;
-    }
   }
 
   private async request(totals: NetResizeDevices): Promise<GrowthResult> {

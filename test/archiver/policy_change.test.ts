@@ -35,7 +35,8 @@ async function print(s: Scene): Promise<(lines: string) => Promise<boolean>> {
 
 void t.test('a file can be stored until another one changes the policy', async (t) => {
   const s = await Scene.start(ONE);
-  const [a, early] = [await print(s), await print(s)];
+  const a = await print(s);
+  const early = await print(s);
   for (let n = 1; n <= 10; n++) t.ok(await a(`after: ${n}h`));
   t.notOk(await early('keep: 40d'));
 
@@ -50,7 +51,8 @@ void t.test('a file can be stored until another one changes the policy', async (
 
 void t.test('a revert is a change for those who have seen the reverted policy', async (t) => {
   const s = await Scene.start(ONE);
-  const [a, bystander] = [await print(s), await print(s)];
+  const a = await print(s);
+  const bystander = await print(s);
   t.ok(await a('after: 1h'));
 
   // As an earlier release does, this records no source.

@@ -47,7 +47,8 @@ function newHost(): void {
 
 async function mountVolume(t: Test, rid = RID) {
   const dir = fs.mkdtempSync(join(temp.dir, 'volume'));
-  const [meta, data] = [join(dir, 'meta'), join(dir, 'data')];
+  const meta = join(dir, 'meta');
+  const data = join(dir, 'data');
   for (const path of [meta, data]) {
     fs.writeFileSync(path, '');
     fs.truncateSync(path, 2 ** 30);
@@ -112,7 +113,8 @@ function confirm(isForced: boolean, agree = (): Promise<void> => Promise.resolve
 
 t.test('a dead host is confirmed on every volume, also for a corrupt quorum block', async (t) => {
   newHost();
-  const [one, two] = [await mountVolume(t), await mountVolume(t, 0x78n)];
+  const one = await mountVolume(t);
+  const two = await mountVolume(t, 0x78n);
   await two.corrupt();
   const wanted = [one.request(), two.request(slotRid(1))];
   const others = [one.request(0x99n), one.request(0x78n), one.request(slotRid(1))];
@@ -141,7 +143,8 @@ t.test('a host that resumes at the prompt is not confirmed', async (t) => {
 
 t.test('a host that resumes during the wait ends it on all volumes', async (t) => {
   newHost();
-  const [, volume] = [await mountVolume(t), await mountVolume(t, 0x78n)];
+  await mountVolume(t);
+  const volume = await mountVolume(t, 0x78n);
   const { done, isWaiting } = confirm(true);
 
   await isWaiting();
@@ -164,7 +167,8 @@ t.test('--force does not confirm a mount that writes its quorum block', async (t
 t.test('a corrupt quorum block stands for the connected mount of its host', async (t) => {
   newHost();
   (await mountVolume(t)).show('debug/mounts', `rid ${hex16(RID)} state connected\n`);
-  const [addr, rids] = [parseIpv4(HOST), [hex16(RID), hex16(slotRid(1))] as const];
+  const addr = parseIpv4(HOST);
+  const rids = [hex16(RID), hex16(slotRid(1))] as const;
 
   const { liveRids } = await findLifeSigns(realEnv, [], [{
     fsid: '', here: listMounts() as [MountInfo], slots: [],
@@ -175,7 +179,8 @@ t.test('a corrupt quorum block stands for the connected mount of its host', asyn
 
 t.test('missing evidence is not silence', async (t) => {
   newHost();
-  const [volume, other] = [await mountVolume(t), await mountVolume(t)];
+  const volume = await mountVolume(t);
+  const other = await mountVolume(t);
   const refusal = (): Promise<void> => confirm(true, () => Promise.reject(new Error('asked'))).done;
 
   fs.rmSync(volume.control, { recursive: true });

@@ -125,7 +125,8 @@ void t.test('a host without a slot that has rebooted and joined again',
     });
 
     const [member, old, current] = cluster.nodes as [ClusterNode, ClusterNode, ClusterNode];
-    const [oldRid, currentRid] = [old.rid, current.rid];
+    const oldRid = old.rid;
+    const currentRid = current.rid;
     const config = writeConfig(dir, [here.addr, there.addr]);
     fs.writeFileSync(join(dir, `dark.${there.addr}`), '');
     const daemon = member.start(['fenced', '-c', config]);

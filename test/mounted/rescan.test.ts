@@ -32,7 +32,8 @@ void t.test('growth waits for every host', { skip, timeout: 240_000 }, async (t)
     loops.push(loop);
     return loop;
   };
-  const [leader, second] = [cluster.node(0), cluster.node(1)];
+  const leader = cluster.node(0);
+  const second = cluster.node(1);
   const ofLeader = leader.devices = { meta: attach(cluster.meta), data: attach(cluster.data) };
   const ofSecond = second.devices = { meta: attach(cluster.meta), data: attach(cluster.data) };
   const staleData = attach(cluster.data);

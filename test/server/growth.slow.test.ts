@@ -430,7 +430,7 @@ void t.test('an open transaction frees blocks as soon as its device has them', a
   // Any read of the super block also reads the sizes of the devices.
   await site.run(stale.client.trans.sync());
   site.rescan([2]);
-  t.equal(await site.run(stale.client.shortDevice()), null);
+  t.equal(await site.run(stale.client.sizes.shortDevice()), null);
   await truncate();
 
   for (const mount of [stale, leader]) await site.run(mount.unmount());

@@ -42,7 +42,8 @@ export async function planLeftovers(s: Setup): Promise<Step[]> {
   const { args, dir, configDir } = s;
   if (!(args.flag('target') || args.flag('policy')) || mountOn(dir) !== null) return [];
 
-  const [identity, hasPolicy] = [identityPathOf(s), fs.existsSync(policyPathOf(s))];
+  const identity = identityPathOf(s);
+  const hasPolicy = fs.existsSync(policyPathOf(s));
   const hadVolume = [setupRecordPath(dir), stagingDirOf(configDir)].some(fs.existsSync) ||
     (hasPolicy && fs.existsSync(keyPathOf(s)));
   // A kit installs its encryption key under the original's path, also for another mount point.

@@ -193,7 +193,8 @@ export async function planS3(s: Setup, named: readonly Required<GivenTarget>[],
       + "'aws_access_key_id = ID' and 'aws_secret_access_key = SECRET'");
   }
 
-  const [profile, region] = [args.value('profile'), args.value('region')];
+  const profile = args.value('profile');
+  const region = args.value('region');
   const keys = await planCopy(s, 's3-keys', files.keys, steps,
     (path) => readAccessKeys(path, profile));
   const ca = await planCopy(s, 'ca', files.ca, steps,

@@ -121,7 +121,8 @@ async function planChange(s: Setup, v: VolumePlan, stored: Stored): Promise<Step
 export async function planArchiveOrChange(s: Setup, v: VolumePlan, isMounted: boolean):
 Promise<ArchivePlan> {
   const stored = isMounted ? await storedArchive(s) : null;
-  const [hasTarget, hasKeys] = [s.args.flag('target'), s.args.flag('s3-keys')];
+  const hasTarget = s.args.flag('target');
+  const hasKeys = s.args.flag('s3-keys');
   if (stored !== null && (hasTarget || hasKeys)) {
     return { beforeVolume: [], afterMount: await planChange(s, v, stored) };
   }

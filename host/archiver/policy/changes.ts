@@ -115,7 +115,8 @@ function targetSettings(spec: TargetSpec): Settings {
 
 function settingChanges(prefix: string, last: Settings, next: Settings): PolicyChange[] {
   return [...new Set([...last.keys(), ...next.keys()])].flatMap((field) => {
-    const [was, now] = [last.get(field), next.get(field)];
+    const was = last.get(field);
+    const now = next.get(field);
     if (was === now) return [];
 
     return { text: `${prefix}${keyOf(field)}: ${valueText(field, was)} -> ${valueText(field, now)}`,

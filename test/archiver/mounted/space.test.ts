@@ -86,7 +86,8 @@ void t.test('a mount without an agent waits for the agent of another', options, 
     new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=1M']));
   started.push(writer);
   await until(() => /^space secs_since [1-9]/m.test(control(b, 'debug/pending')), 'the wait');
-  const [status, doctor] = [b.start(['cluster']), b.start(['doctor', '-v'])];
+  const status = b.start(['cluster']);
+  const doctor = b.start(['doctor', '-v']);
   tt.match(control(b, 'debug/metrics'), /"scoutfs_space_waiters":1,/);
   tt.ok((await fs.promises.stat(join(a.mnt, 'waits'))).size > 0, 'the writer holds no lock');
   await Promise.all([status.ended, doctor.ended]);
