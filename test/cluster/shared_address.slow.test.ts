@@ -471,11 +471,18 @@ t.test('mutations are detected', async (t) => {
 
 t.test('random starts, pauses and crashes', { ...SEEDED, timeout: 3_600_000 }, async (t) => {
   const totals = new Map<string, number>();
-  for (const seed of SEEDS) {
+  const run = async (seed: number): Promise<void> => {
     const { violations, counts, world } = await runSeed(seed);
     t.strictSame(violations, [], `seed ${seed}`, { trace: world.notes });
     for (const [name, n] of Object.entries(counts)) totals.set(name, (totals.get(name) ?? 0) + n);
     releaseMemories();
+  };
+  for (const seed of SEEDS) await run(seed);
+  if (SEEDS.length < 10) return;
+
+  // Only one seed in four has a takeover, and any change of timing selects other seeds.
+  for (let extra = 1; extra <= 30 && [...totals.values()].includes(0); extra++) {
+    await run(Math.max(...SEEDS) + extra);
   }
-  if (SEEDS.length >= 10) for (const [name, n] of totals) t.ok(n > 0, `${n} ${name}`);
+  for (const [name, n] of totals) t.ok(n > 0, `${n} ${name}`);
 });
