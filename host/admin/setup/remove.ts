@@ -139,19 +139,27 @@ function borrowedSteps(s: Setup, used: string): Step[] {
   });
 }
 
+/** Without the devices and the mount point. */
+function returnCommand(s: Setup, volume: Volume, kept: string): string {
+  if (isCluster(volume)) {
+    const ownJoinFile = joinPathOf({ configDir: kept });
+    return `scoutfs setup --join ${fs.existsSync(ownJoinFile) ? ownJoinFile : 'FILE'}`;
+  }
+
+  // An interrupted setup of another volume leaves its own keys, which `cp -n` would keep.
+  const dir = shellWord(s.dir);
+  const clear = `! findmnt -sM ${dir} && scoutfs setup --remove ${dir}`;
+  return `${clear} && cp -rn ${kept}/. ${s.configDir} && scoutfs setup`;
+}
+
 function returnNote(s: Setup, volume: Volume, kept: string): string[] {
   const { devices } = volume;
   if (devices === null) return [];
 
   const [meta, data, dir] = [devices.meta, devices.data, s.dir].map((path) => shellWord(path));
-  const ownJoinFile = joinPathOf({ configDir: kept });
-  // An interrupted setup of another volume leaves its own keys, which `cp -n` would keep.
-  const clear = `! findmnt -sM ${dir} && scoutfs setup --remove ${dir}`;
-  const [command, condition] = isCluster(volume)
-    ? [`scoutfs setup --join ${fs.existsSync(ownJoinFile) ? ownJoinFile : 'FILE'}`,
-      'with --force if no other host is running']
-    : [`${clear} && cp -rn ${kept}/. ${s.configDir} && scoutfs setup`,
-      `while ${FSTAB} has no line for ${s.dir}`];
+  const command = returnCommand(s, volume, kept);
+  const condition = isCluster(volume) ? 'with --force if no other host is running'
+    : `while ${FSTAB} has no line for ${s.dir}`;
   return [`The volume on ${devices.meta} and ${devices.data} and its archive are kept. To use `
     + `them here again (${condition}):`,
   `  ${command} --meta ${meta} --data ${data} ${dir}`];
