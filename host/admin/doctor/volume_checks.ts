@@ -291,7 +291,8 @@ const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksu
 const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced within/;
 /** The error is reported after the cluster has continued, because a fence program has no test. */
 const FENCE_ADVICE = 'make sure that fencing works before the next host fails (for fence ' +
-  'devices, run scoutfs fenced --check); this warning ends 24 hours after the last error';
+  'devices, run scoutfs fenced --check); this warning ends after 24 hours, or when the device ' +
+  'passes a test';
 const TESTED_ADVICE = 'the fence device has passed its test since; the test does not power off';
 /** After a colon, the message gives another cause than the device. */
 const FAILED_ADDR = /(?<= mount [0-9a-f]+ at )[\d.]+(?![\d.:])/g;
