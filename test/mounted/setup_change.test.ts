@@ -67,6 +67,21 @@ t.test('a target that was removed by mistake is added again', { skip }, async (t
     mv /backup/{near,away}; scoutfs archive stage $DIR/old; seq 9999 | cmp - $DIR/old`);
 });
 
+t.test('a target that returns keeps its form, and its lost copies do not count', { skip },
+  async (t) => {
+    passes(t, String.raw`
+      setup 3 $USUAL --target second=/backup/second
+      seq 9999 >$DIR/old; scoutfs archive copy $DIR/old
+      scoutfs archive policy -p $DIR | sed '/^  second:/,/folder:/d' >without
+      scoutfs archive policy -p $DIR without; rm /backup/second/c/*.tar; cp $KIT kit
+
+      setup 1 --target second=/backup/second --encrypt $DIR
+      absent $CONFIG/archive.age; cmp $KIT kit; says 'created plain, so it cannot be added encrypted'
+
+      setup 3 --target second=/backup/second $DIR
+      fails scoutfs archive release $DIR/old 2>out; says 'its copy on second is missing'`);
+  });
+
 t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
   passes(t, String.raw`${S3}
     keys OLD ' a/'; keys OTHER ' b/'

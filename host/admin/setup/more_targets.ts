@@ -14,8 +14,8 @@ import { resolve } from 'node:path';
 import type { NewTarget, Policy, PolicyFile, S3Spec, TargetEffects, TargetSpec }
   from '../../archiver.js';
 import {
-  Context, addTargets, formerTargets, isRetiredTarget, openMountedVolume, overlap, readCa,
-  readPolicy, targetLines, testNewTargets, testReading,
+  Context, addTargets, formOf, formerTargets, openMountedVolume, overlap, readCa, readPolicy,
+  retiredForm, targetLines, testNewTargets, testReading,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { keepingAlive } from '../../env/keep_alive.js';
@@ -55,29 +55,40 @@ function checkSeparate(testable: readonly TargetSpec[], present: readonly Target
   }
 }
 
-/**
- * A retired target keeps its name for as long as the volume records copies on it.
- * @param former those names
- * @param isNamed whether the administrator has chosen the name
- * @returns whether the location is a retired target of this archive
- */
-async function checkReturning(s: Setup, effects: TargetEffects, spec: TargetSpec,
-  { id, former, isNamed }: { id: string; former: readonly string[]; isNamed: boolean }):
-Promise<boolean> {
-  // The checks of a new target report a location that cannot be read.
-  const isRetired = await keepingAlive(() => isRetiredTarget(effects, spec, id)).catch(() => false);
-  const location = locationOf(spec);
+interface Addition {
+  archiveId: string;
+  /** A retired target keeps its name for as long as the volume records copies on it. */
+  former: readonly string[];
+  /** Whether the administrator has chosen the name. */
+  isNamed: boolean;
+  /** The policy with the added targets. */
+  next: Policy;
+}
 
-  if (!isRetired && former.includes(spec.name)) {
+/** @returns whether the location is a retired target of this archive */
+async function checkReturning(s: Setup, effects: TargetEffects, spec: TargetSpec,
+  { archiveId, former, isNamed, next }: Addition): Promise<boolean> {
+  // The checks of a new target report a location that cannot be read.
+  const form = await keepingAlive(() => retiredForm(effects, spec, archiveId)).catch(() => null);
+  const location = locationOf(spec);
+  const edit = `"scoutfs archive policy -p ${shellWord(s.dir)} FILE"`;
+
+  if (form === null) {
+    if (!former.includes(spec.name)) return false;
     refuse(`${spec.name} is the name of a retired target, and ${location} is not marked as one: `
-      + 'choose another name, or bring that target back with "scoutfs archive policy -p '
-      + `${shellWord(s.dir)} FILE"`);
+      + `choose another name, or bring that target back with ${edit}`);
   }
-  if (isRetired && !isNamed && former.length > 0) {
+
+  const wanted = formOf(next.targets.find(({ name }) => name === spec.name) ?? spec);
+  if (form !== wanted) {
+    refuse(`${location} is a retired target that was created ${form}, so it cannot be added ${
+      wanted}: bring it back with its former settings, using ${edit}`);
+  }
+  if (!isNamed && former.length > 0) {
     refuse(`${location} is a retired target of this archive, so add it with its former name: ${
       former.map((name) => `--target ${shellWord(`${name}=${location}`)}`).join(' or ')}`);
   }
-  return isRetired;
+  return true;
 }
 
 async function siteFields(s: Setup, { targets }: Policy,
@@ -175,7 +186,7 @@ async function planAdded(s: Setup, v: VolumePlan, stored: Stored, file: PolicyFi
   for (const spec of testable) {
     const isNamed = given.some(({ name }) => name === spec.name);
     const isReturning = await checkReturning(s, targetEffects(s, s3.givenFiles), spec,
-      { id: stored.id, former, isNamed });
+      { archiveId: stored.id, former, isNamed, next: next.policy });
     if (!isReturning) fresh.push(spec);
   }
   await checkUnclaimed(s, v, { testable: fresh, givenFiles: s3.givenFiles },

@@ -5,7 +5,8 @@ import { currentRecords, listOwnerRecords } from '../catalogue/owner_record.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { ledgerIds, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
-import { readMarker } from '../targets/marker.js';
+import type { Form } from '../targets/marker.js';
+import { readFields } from '../targets/marker.js';
 import type { TargetEffects } from './setup.js';
 import { withTarget } from './setup.js';
 
@@ -18,9 +19,17 @@ export async function formerTargets(ctx: Context): Promise<string[]> {
   return [...names].filter((name) => ctx.targets.find(name) === undefined).sort();
 }
 
-/** Only the mark of retirement tells a former target from another path to a present one. */
-export function isRetiredTarget(effects: TargetEffects, spec: TargetSpec, archiveId: string):
-Promise<boolean> {
-  return withTarget(effects, spec, async (target) => await readMarker(target) === archiveId &&
-    currentRecords(await listOwnerRecords([target], archiveId)).some((each) => each.isRetired));
+/**
+ * Only the mark of retirement tells a former target from another path to a present one.
+ * @returns the form in which it was created; null unless it is a retired target of this archive
+ */
+export function retiredForm(effects: TargetEffects, spec: TargetSpec, archiveId: string):
+Promise<Form | null> {
+  return withTarget(effects, spec, async (target) => {
+    const marker = await readFields(target);
+    if (marker?.archive !== archiveId) return null;
+
+    const records = currentRecords(await listOwnerRecords([target], archiveId));
+    return records.some((each) => each.isRetired) ? marker.form : null;
+  });
 }

@@ -42,7 +42,7 @@ export async function readMarker(target: Target): Promise<string | null> {
   return (await readFields(target))?.archive ?? null;
 }
 
-async function readFields(target: Target): Promise<{ archive: string; form: Form } | null> {
+export async function readFields(target: Target): Promise<{ archive: string; form: Form } | null> {
   type Fields = Partial<Record<'format' | 'archive' | 'encrypted', unknown>> | null;
   let marker: Fields = null;
   try {
