@@ -205,7 +205,7 @@ t.test('the volume of another single host', { skip }, async (t) => {
 
     # The line of a former member.
     sed s/slot_nr=0/slot_nr=1/ /etc/fstab >/scratch/node4/etc/fstab
-    node4 'setup; grep "volume of a single host.*Undo" out; [ ! -e /etc/scoutfs ]'`);
+    node4 'setup; grep "volume of a single host.*setup --remove" out; [ ! -e /etc/scoutfs ]'`);
 });
 
 t.test('a mount that is cancelled without a quorum logs no error', { skip }, async (t) => {

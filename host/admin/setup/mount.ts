@@ -56,9 +56,12 @@ Promise<boolean> {
   if (m !== undefined && isSameDevice(m.metaDevice, d.meta) && isListed) {
     return m.connection !== null;
   }
-  const other = m ?? listMounts().find((o) => o.alive && isSameDevice(o.metaDevice, d.meta));
+
+  const ofVolume = listMounts().filter((o) => o.alive && isSameDevice(o.metaDevice, d.meta));
+  checkNotLeaving(ofVolume);
+
+  const other = m ?? ofVolume[0];
   if (other !== undefined) {
-    checkNotLeaving([other]);
     refuse(`${other.dataDevice} is mounted on ${other.mountPoint}: unmount it first`);
   }
   if (isListed && await isDeadVolume(dir)) return false;
