@@ -102,7 +102,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.match(must('policy', policy, '--dry-run'),
       /^rule 1: 1 file, 2 B .*\nrule 2: 8 files, 1.0 TiB/);
     must('init', policy);
-    t.equal(must('policy'), text);
+    t.equal(must('policy').replace(/^# scoutfs-revision: .*\n/, ''), text);
     t.match(archive('release', 'large').err, /'large': not released: it has no copy yet\n$/);
     t.match(must('copy', 'large'), /^copied 1 file, 3.0 MiB\n$/);
     t.match(must('run', '--once'), /^copied 7 files/);
