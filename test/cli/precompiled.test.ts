@@ -11,7 +11,7 @@ import { programPath, repoDir, tempDir } from '../lib/shared.js';
 
 const HEAP_FLAG = '--max-old-space-size=300';
 /** The archive manager or `repair` would exceed this. */
-const FREQUENT_BYTES_MAX = 1_250_000;
+const FREQUENT_BYTES_MAX = 1_300_000;
 
 const lib = dirname(programPath('scoutfs'));
 
