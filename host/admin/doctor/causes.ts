@@ -39,8 +39,9 @@ const LOST_HOST = [
 /** No cause is a symptom of itself or of its own symptoms. */
 const RULES: readonly Rule[] = [
   { cause: /^daemons\/(stopped|hung|dead)$/, isVolumeWide: true, symptoms: WAITS_FOR_A_MOUNT },
+  // A blocked sync(2) keeps its own finding, because it stalls users of other file systems too.
   { cause: /^daemons\/(stopped|hung|dead)$/, isVolumeWide: false,
-    symptoms: [/^sync\/blocked$/, /^archive agent\/no_agent$/] },
+    symptoms: [/^archive agent\/no_agent$/] },
   { cause: /^fstab\/unmounted$/, isVolumeWide: false, symptoms: [/^last (dump|scrub)\/overdue$/] },
   { cause: /^fencing\/unfenced$/, isVolumeWide: true,
     symptoms: [...LOST_HOST, /^fence agent\/(device:|unlisted$|not_running$)/] },
