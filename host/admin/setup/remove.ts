@@ -156,7 +156,10 @@ function returnNote(s: Setup, volume: Volume, kept: string): string[] {
   const { devices } = volume;
   if (devices === null) return [];
 
-  const [meta, data, dir] = [devices.meta, devices.data, s.dir].map((path) => shellWord(path));
+  const meta = shellWord(devices.meta);
+  const data = shellWord(devices.data);
+  const dir = shellWord(s.dir);
+
   const command = returnCommand(s, volume, kept);
   const condition = isCluster(volume) ? 'with --force if no other host is running'
     : `while ${FSTAB} has no line for ${s.dir}`;

@@ -67,8 +67,9 @@ function* deviceFindings({ name, folder }: Directory, { devices, isNewVolume }: 
       + 'choose a permanent directory');
   }
 
-  const [a, b] = [data, folder].map((path) => fs.statSync(nearestExisting(path)).dev);
-  if ((isNew || isNewVolume === true) && a === b && !isBlockDevice(data)) {
+  const deviceOf = (path: string): number => fs.statSync(nearestExisting(path)).dev;
+  const isBesideData = deviceOf(data) === deviceOf(folder);
+  if ((isNew || isNewVolume === true) && isBesideData && !isBlockDevice(data)) {
     yield warning(`${folder} is on the same file system as ${data}, and would be lost with it`);
   }
 }
