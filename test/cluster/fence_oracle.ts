@@ -10,8 +10,8 @@ import { FenceRequests, slotRid } from '../../host/server/fence.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { patch } from './mutation_kit.js';
 
-/** By rid: the leaders that have come up, and have neither stopped nor been fenced. */
-const leaders = new Map<bigint, { slot: number; term: number }>();
+/** By rid: the leaders that have neither stopped nor been fenced. `isUp` follows their FENCE. */
+const leaders = new Map<bigint, { slot: number; term: number; isUp: boolean }>();
 
 /** Call at the start of a run. */
 export function forgetLeaders(): void {
@@ -20,15 +20,19 @@ export function forgetLeaders(): void {
 
 /** The terms of the leaders that the server of `term` in mount `rid` still has to fence. */
 export function unfencedTerms(rid: bigint, term: number): number[] {
-  return [...leaders].filter(([other, led]) => other !== rid && led.term < term)
+  return [...leaders].filter(([other, led]) => other !== rid && led.isUp && led.term < term)
     .map(([, led]) => led.term);
 }
 
 patch(OwnQuorumBlock, 'record', (real) => async function record(kind: number, term: number, time) {
   const { rid, slot } = this as { rid: bigint; slot: number };
   if (kind === QUORUM_EVENT_STOP) leaders.delete(rid);
+
+  // A paused leader can be fenced before its write returns.
+  const leader = { slot, term, isUp: false };
+  if (kind === QUORUM_EVENT_FENCE) leaders.set(rid, leader);
   await real.call(this, kind, term, time);
-  if (kind === QUORUM_EVENT_FENCE) leaders.set(rid, { slot, term });
+  leader.isUp = true;
 });
 
 patch(FenceRequests, 'setFenced', (real) => function setFenced(fenced: bigint) {
