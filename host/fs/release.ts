@@ -64,11 +64,10 @@ export class Releases {
     check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
     return this.exclusive.run(op, [{ ino, ...range }], async () => {
       await this.space.finishTruncate(op, ino);
-      for (let { first } = range; ;) {
-        const { mapped, next } = await repeat(op, () => this.unmapped(op, ino, first, range.last));
-        if (next > first) await this.remove(op, ino, { first, last: next - 1 }, check, false);
-        if (mapped) throw errnoError('EINVAL');
-        if (next > range.last) return;
+      for (let { first } = range; first <= range.last;) {
+        const { next, stop } = await repeat(op,
+          () => this.punchStep(op, ino, first, range.last, check));
+        await this.space.ready(stop);
         first = next;
       }
     });
@@ -83,23 +82,30 @@ export class Releases {
     return this.d.extents.find(lock, ino, first, this.e) ? { first, last: BLOCK_MAX } : null;
   }
 
-  /**
-   * Scans the unallocated blocks from `first` on, for at most one batch of extents.
-   * @returns the first block after them, and whether it is allocated
-   */
-  private unmapped(op: Op, ino: number, first: number, last: number):
-  { mapped: boolean; next: number } {
+  /** Scans and removes in one tick, because `exclusive` does not hold back an fallocate. */
+  private punchStep(op: Op, ino: number, first: number, last: number, check: Check):
+  { next: number; stop: Stop | null } {
     const lock = op.lockInode(ino, MODE_WRITE);
+    const inode = this.d.inodes.read(lock, ino);
+    check(inode);
+
+    const end = this.unallocatedEnd(lock, ino, first, last);
+    if (end === first) throw errnoError('EINVAL');
+
+    const { next, stop } = this.step(op, lock, inode, first, end - 1, false);
+    return { next: next ?? end, stop };
+  }
+
+  /** The block after the unallocated ones from `first` on, or after one batch of their extents. */
+  private unallocatedEnd(lock: LockPtr, ino: number, first: number, last: number): number {
     const { extents } = this.d;
     const { e } = this;
     let more = extents.find(lock, ino, first, e);
     for (let n = 0; more && e.start <= last; n++) {
-      const next = Math.max(e.start, first);
-      if (e.blkno !== 0) return { mapped: true, next };
-      if (n === TRUNCATE_BATCH_EXTENTS) return { mapped: false, next };
+      if (e.blkno !== 0 || n === TRUNCATE_BATCH_EXTENTS) return Math.max(e.start, first);
       more = extents.after(lock, ino, e, e);
     }
-    return { mapped: false, next: last + 1 };
+    return last + 1;
   }
 
   /** Uses as many transactions as needed, and at least one, so that `meta_seq` changes. */

@@ -271,6 +271,27 @@ t.test('punch_offline: validation', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
+t.test('punch_offline keeps the blocks of a concurrent fallocate', async (t) => {
+  const m = new FakeMount();
+  // The two operations share ticks.
+  m.items.lenient = true;
+  const results = new Set<number | string>();
+  const lostAt: number[] = [];
+
+  for (let ticks = 0; ticks < 60; ticks++) {
+    const a = await offline(m, `f${ticks}`, 3 * BLOCK);
+    const punched = a.punch(0, 3);
+    for (let i = 0; i < ticks; i++) await Promise.resolve();
+    await a.f.fallocate(0, 2 * BLOCK, BLOCK);
+    results.add(await punched);
+
+    if (await a.punch(2, 1) !== 'EINVAL') lostAt.push(ticks);
+  }
+
+  t.strictSame(lostAt, [], 'the block stays allocated');
+  t.strictSame([...results], ['EINVAL', 0], 'both orders have occurred');
+});
+
 t.test('concurrent operations', async (t) => {
   const m = new FakeMount({ seed: 6, waitChance: 0.2 });
   const a = await archive(m, 'a', Buffer.alloc(30 * BLOCK, 1));
