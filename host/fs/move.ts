@@ -95,7 +95,6 @@ export class Moves {
       { ino: m.to, first: m.toBlock, last: m.toBlock + last - m.fromBlock },
     ];
     return this.exclusive.run(op, claims, async () => {
-      for (const ino of [m.from, m.to]) await this.space.finishTruncate(op, ino);
       for (let at = m.fromBlock; at <= last;) {
         const { next, failed, stop } = await repeat(op, () => this.step(op, m, at));
         if (stop !== null) await this.space.ready(stop);
@@ -118,7 +117,14 @@ export class Moves {
     const { map, cx: { hold, clock }, waiters, counters } = this.d;
     const pair = this.read(op, m.from, m.to);
     m.check(pair);
+
+    // The exclusion holds back no size change, and a write may have preceded it.
     const { from, to } = pair;
+    if (offsetInBlock(m.end) !== 0 && m.end !== from.size) throw errnoError('EINVAL');
+    for (const { ino, truncating } of [from, to]) {
+      if (truncating) throw new Wait(this.space.finishTruncate(op, ino));
+    }
+
     map.prefetchRange(pair.fromLock, m.from, at, lastOf(m), BATCH_EXTENTS);
     const { parts, next, failed } = this.plan(pair, m, at);
     hold.begin(op);

@@ -48,14 +48,16 @@ export class Releases {
 
   /** @throws as `release`; EINVAL unless the range begins past EOF */
   trim(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
-    const inode = this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino);
-    check(inode);
-    if (range.first < blocksRoundUp(inode.size)) throw errnoError('EINVAL');
+    // Staging by a move can extend the file into the range without a new data version.
+    const checkPastEof: Check = (inode) => {
+      check(inode);
+      if (range.first < blocksRoundUp(inode.size)) throw errnoError('EINVAL');
+    };
+    checkPastEof(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
 
-    // A file that grows into the range gets a new data version, which `check` refuses.
     return this.exclusive.run(op, [{ ino, ...range }], async () => {
       await this.space.finishTruncate(op, ino);
-      await this.remove(op, ino, range, check, false);
+      await this.remove(op, ino, range, checkPastEof, false);
     });
   }
 

@@ -70,6 +70,13 @@ export class Archive {
     }, caller);
   }
 
+  async trim(block: number, lenBlocks: number): Promise<number | string> {
+    return this.ask('TRIM_PAST_EOF', {
+      offset: BigInt(block * BLOCK), length: BigInt(lenBlocks * BLOCK),
+      dataVersion: (await this.stat()).dataVersion,
+    });
+  }
+
   async stage(offset: number, bytes: Uint8Array, more: Fields = {}, caller?: Caller):
   Promise<number | string> {
     // one that stays where it is

@@ -1,6 +1,8 @@
 /** RELEASE, STAGE, MOVE_BLOCKS and PUNCH_OFFLINE: every check in its order, and what changes. */
 import { constants as O } from 'node:fs';
 import t from 'tap';
+import type { Test } from 'tap';
+import { TRUNCATE_BATCH_EXTENTS } from '../../../host/fs/space.js';
 import { SET_MODE, SET_SIZE } from '../../../host/fs/vfs.js';
 import { Archive, BLOCK, RESTORED } from '../../lib/archive.js';
 import { File, errno } from '../../lib/fakefile.js';
@@ -271,26 +273,83 @@ t.test('punch_offline: validation', async (t) => {
   t.strictSame(a.f.bad(), []);
 });
 
-t.test('punch_offline keeps the blocks of a concurrent fallocate', async (t) => {
-  const m = new FakeMount();
-  // The two operations share ticks.
-  m.items.lenient = true;
-  const results = new Set<number | string>();
-  const lostAt: number[] = [];
+/**
+ * Runs `race` once for each delay between its two calls, which it makes by awaiting `pause`.
+ * It returns the first call's result, and whether the files are as either order would leave them.
+ */
+async function atEachDelay(t: Test, results: (number | string)[],
+  race: (m: FakeMount, pause: () => Promise<void>) => Promise<[number | string, boolean]>):
+Promise<void> {
+  const seen = new Set<number | string>();
+  const wrongAt: number[] = [];
 
-  for (let ticks = 0; ticks < 60; ticks++) {
-    const a = await offline(m, `f${ticks}`, 3 * BLOCK);
-    const punched = a.punch(0, 3);
-    for (let i = 0; i < ticks; i++) await Promise.resolve();
-    await a.f.fallocate(0, 2 * BLOCK, BLOCK);
-    results.add(await punched);
-
-    if (await a.punch(2, 1) !== 'EINVAL') lostAt.push(ticks);
+  for (let ticks = 0; ticks < 30; ticks++) {
+    const m = new FakeMount();
+    // The two calls share ticks.
+    m.items.lenient = true;
+    const [result, isRight] = await race(m, async () => {
+      for (let i = 0; i < ticks; i++) await Promise.resolve();
+    });
+    seen.add(result);
+    if (!isRight) wrongAt.push(ticks);
   }
 
-  t.strictSame(lostAt, [], 'the block stays allocated');
-  t.strictSame([...results], ['EINVAL', 0], 'both orders have occurred');
-});
+  t.strictSame(wrongAt, [], 'the files are right after every delay');
+  t.strictSame([...seen], results, 'the results of the first call');
+}
+
+t.test('punch_offline keeps the blocks of a concurrent fallocate', (t) =>
+  atEachDelay(t, ['EINVAL', 0], async (m, pause) => {
+    const a = await offline(m, 'f', 3 * BLOCK);
+
+    const punched = a.punch(0, 3);
+    await pause();
+    await a.f.fallocate(0, 2 * BLOCK, BLOCK);
+
+    return [await punched, await a.punch(2, 1) === 'EINVAL'];
+  }));
+
+t.test('move_blocks keeps a concurrent append to the source', (t) =>
+  atEachDelay(t, ['EINVAL', 0], async (m, pause) => {
+    const from = await archive(m, 'src', Buffer.alloc(100, 1));
+    const to = await archive(m, 'dst');
+    const appended = Buffer.alloc(100, 2);
+
+    const moved = to.move(from.f, { len: 100n });
+    await pause();
+    await from.f.write(100, appended);
+
+    return [await moved, (await from.f.read(100, 100)).equals(appended)];
+  }));
+
+t.test('move_blocks brings back no data of a concurrent truncate', (t) =>
+  atEachDelay(t, [0], async (m, pause) => {
+    const from = await archive(m, 'src', Buffer.alloc(BLOCK, 1));
+    const to = await archive(m, 'dst');
+    const last = 2 * TRUNCATE_BATCH_EXTENTS;
+    for (let b = 0; b <= last; b += 2) await to.f.write(b * BLOCK, Buffer.from('old'));
+
+    const moved = to.move(from.f, { len: B, toOff: BigInt(last + 2) * B });
+    await pause();
+    await to.f.setattr({ valid: SET_SIZE, size: 0 });
+
+    return [await moved, !(await to.f.read(last * BLOCK, BLOCK)).includes('old')];
+  }));
+
+t.test('a trim keeps the blocks of a concurrent move past EOF', (t) =>
+  atEachDelay(t, [0], async (m, pause) => {
+    const staged = Buffer.alloc(BLOCK, 2);
+    const from = await archive(m, 'src', staged);
+    const to = await archive(m, 'dst', Buffer.alloc(BLOCK, 1));
+    await to.f.fallocate(1, BLOCK, BLOCK);
+    await to.release(1, 1);
+
+    const moved = to.move(from.f, { len: B, toOff: B, flags: 1n });
+    await pause();
+    await to.trim(1, 1);
+
+    return [await moved, (await to.f.read(BLOCK, BLOCK)).equals(staged)];
+  }));
 
 t.test('concurrent operations', async (t) => {
   const m = new FakeMount({ seed: 6, waitChance: 0.2 });
