@@ -118,7 +118,7 @@ export class Moves {
     const pair = this.read(op, m.from, m.to);
     m.check(pair);
 
-    // The exclusion holds back no size change, and a write may have preceded it.
+    // The exclusion does not hold back every size change, and a write may have preceded it.
     const { from, to } = pair;
     if (offsetInBlock(m.end) !== 0 && m.end !== from.size) throw errnoError('EINVAL');
     for (const { ino, truncating } of [from, to]) {

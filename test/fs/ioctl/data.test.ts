@@ -275,7 +275,7 @@ t.test('punch_offline: validation', async (t) => {
 
 /**
  * Runs `race` once for each delay between its two calls, which it makes by awaiting `pause`.
- * It returns the first call's result, and whether the files are as either order would leave them.
+ * It returns the tested call's result, and whether the files are as either order would leave them.
  */
 async function atEachDelay(t: Test, results: (number | string)[],
   race: (m: FakeMount, pause: () => Promise<void>) => Promise<[number | string, boolean]>):
@@ -295,7 +295,7 @@ Promise<void> {
   }
 
   t.strictSame(wrongAt, [], 'the files are right after every delay');
-  t.strictSame([...seen], results, 'the results of the first call');
+  t.strictSame([...seen], results, 'the results of the tested call');
 }
 
 t.test('punch_offline keeps the blocks of a concurrent fallocate', (t) =>
@@ -337,7 +337,7 @@ t.test('move_blocks brings back no data of a concurrent truncate', (t) =>
   }));
 
 t.test('a trim keeps the blocks of a concurrent move past EOF', (t) =>
-  atEachDelay(t, [0], async (m, pause) => {
+  atEachDelay(t, ['EINVAL'], async (m, pause) => {
     const staged = Buffer.alloc(BLOCK, 2);
     const from = await archive(m, 'src', staged);
     const to = await archive(m, 'dst', Buffer.alloc(BLOCK, 1));
@@ -346,9 +346,9 @@ t.test('a trim keeps the blocks of a concurrent move past EOF', (t) =>
 
     const moved = to.move(from.f, { len: B, toOff: B, flags: 1n });
     await pause();
-    await to.trim(1, 1);
+    const trimmed = await to.trim(1, 1);
 
-    return [await moved, (await to.f.read(BLOCK, BLOCK)).equals(staged)];
+    return [trimmed, await moved === 0 && (await to.f.read(BLOCK, BLOCK)).equals(staged)];
   }));
 
 t.test('concurrent operations', async (t) => {
