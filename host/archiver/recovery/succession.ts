@@ -19,7 +19,7 @@ import { epochOfTimeline, timelineOf } from '../catalogue/part.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import { StateFiles } from '../catalogue/state.js';
 import { inHistoryOrder } from '../catalogue/tips.js';
-import { beginTimeline } from '../catalogue/volume_origin.js';
+import { beginTimeline, unseenTip } from '../catalogue/volume_origin.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
 import type { Origin } from '../state/origin.js';
 import type { Tenure } from '../state/tenure.js';
@@ -103,10 +103,13 @@ export async function succeedAsAdopted(d: AdoptDeps, store: PartStore,
   { origin, hasForeignParts }: Examination): Promise<number> {
   await using files = await StateFiles.open(d.volume);
   await noteRecovery(d.volume, files, (await readTenure(d.volume))?.counters);
-  await writeTenure(d.volume, await interimTenure(d, store, origin));
+  const tenure = await interimTenure(d, store, origin);
+  await writeTenure(d.volume, tenure);
 
-  // A chain that has the newest parts can continue, which saves a base.
+  // A chain that has the newest parts can continue, which saves a base. A timeline without a base
+  // is in no origin, so only the entries that `takeOver` makes show that it has been seen.
   const isCurrent = !hasForeignParts && origin.open.length === 0 &&
+    await unseenTip(files, store, tenure) === undefined &&
     (await judgeParts(files, store)).refusal === null;
   return isCurrent ? 0 : await takeOver(d, store);
 }

@@ -14,7 +14,7 @@ import { Context } from '../../../host/archiver/store/context.js';
 import { DAY_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { countCalls } from '../call_counts.js';
 import type { MemoryTarget } from '../memory_target.js';
-import { adoptIn, archive, rebuildIn, removeTree, restoreIn } from '../restore/site.js';
+import { adoptIn, archive, rebuildIn, removeTree, restoreIn, takeover } from '../restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { loadDump } from '../sim_tree.js';
 import { Site, isPart } from './large_site.js';
@@ -57,6 +57,23 @@ void t.test('a roll-forward after an unfinished first base', async (t) => {
     t.strictSame([status, named.filter((line) => line.startsWith('deleted'))], [1, []]);
     if (!isRebuilt) t.notOk(loaded.lookup('data'), 'a rename does not become a hard link');
   }
+});
+
+void t.test('adopt enters a timeline without a base again if its entries are lost', async (t) => {
+  const s = await Site.archived(ONE + ON_DEMAND);
+  const { mount: lost } = await rebuildIn(s);
+  await takeover(s, lost.volume());
+  await s.with((ctx) => ctx.catalogue.write(), lost.volume());
+
+  const { mount } = await rebuildIn(s);
+  await takeover(s, mount.volume());
+  await archive(s, mount);
+  mount.find('.scoutfs-archive/parts').xattrs.clear();
+  const ownership = () => s.with((ctx) => ctx.catalogue.ownership(), mount.volume());
+  t.match(await ownership(), { owned: false, reason: /has never seen: run 'scoutfs archive adopt'/ });
+
+  t.equal((await adoptIn(s, mount)).status, 0);
+  t.match(await ownership(), { owned: true });
 });
 
 void t.test('writing the changes ends although new ones keep filling parts', async (t) => {
