@@ -105,7 +105,7 @@ export class Administrator {
     };
     this.pending.push(async () => {
       await this.commands.forget(old, confirms()).catch(refused);
-      checkReleasedFiles(site, old);
+      checkReleasedFiles(site, old, confirms());
       if (confirms()) site.givenUp.add(old);
       else checkForgotten(site, old);
       site.trace(`admin: forgot ${old}`);
@@ -231,7 +231,12 @@ export class Administrator {
       site.nowMs + this.random.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
     this.pending.push(async () => {
       site.inherited.clear();
-      await this.commands.takeover();
+      await this.commands.takeover().catch(async (e: unknown) => {
+        // As the message advises. Only the lost entries show that a rebuild has seen such a part.
+        const isUnseen = asScoutfsError(e).message.includes('has never seen');
+        if (isUnseen && site.hasLostPartEntries) await this.commands.restoreLedgers();
+        throw e;
+      });
       site.trace('admin: takeover');
       site.count('takeovers');
     });
@@ -240,6 +245,7 @@ export class Administrator {
   private continueOn({ cluster, staged, older, targets }: Recovered, isRebuilt: boolean): void {
     const { site, site: { history } } = this;
     [this.pending, this.dump] = [[], null];
+    if (isRebuilt) site.hasLostPartEntries = false;
     this.hosts.replaceVolume(cluster);
     const checks = this.hosts.publish(targets);
     site.isTrial = isRebuilt;

@@ -203,6 +203,7 @@ export class Faults {
   loseStateFile(): void {
     const name = this.random.pick(STATE_FILES);
     this.loseFile(`.scoutfs-archive/${name}`);
+    if (name === 'parts') this.site.hasLostPartEntries = true;
     if (name === 'journal') this.site.journalLostMs = this.site.nowMs;
     this.site.count('lost state files');
   }

@@ -5,6 +5,7 @@
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
+import { isUnreferenced } from './limits.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
 import { containerOf } from './stored.js';
@@ -39,8 +40,10 @@ export function unhealed(site: Site): string | undefined {
 }
 
 /** After any `forget`. */
-export function checkReleasedFiles(site: Site, name: string): void {
+export function checkReleasedFiles(site: Site, name: string, isConfirmed: boolean): void {
   for (const entry of site.history.files) {
+    if (isConfirmed && isUnreferenced(entry)) continue;
+
     const offline = [...entry.node.blocks]
       .flatMap(([nr, { bytes, state }]) => (state === 'offline' ? blockId(nr, bytes) : []));
     // After `resolve --keep copy`, the model's offline blocks still have the corrupt bytes.

@@ -130,6 +130,8 @@ export class Site {
   readonly uncatalogued = new Set<string>();
   /** The blocks whose location was lost before the first base of a rebuilt volume. */
   readonly lostBeforeBase = new Set<string>();
+  /** The volume has lost its list of the parts that it has written or adopted. */
+  hasLostPartEntries = false;
   /** `c/ID` of the containers that have ever lost their ledger. */
   readonly lostLedgers = new Set<string>();
   /** When the journal was last lost, alone or with the volume. */
