@@ -156,7 +156,7 @@ export class Faults {
     history.noteRot(node);
   }
 
-  /** As `repair` does after the loss of a metadata leaf. The inode does not move in the index. */
+  /** A loss that `repair` has not noticed, so the inode does not move in the index. */
   async loseXattrs(): Promise<void> {
     const { site } = this;
     const hasBase = await this.hasBase();

@@ -5,7 +5,7 @@
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
-import { isUnreferenced } from './limits.js';
+import { hasLostAllXattrs } from './limits.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
 import { containerOf } from './stored.js';
@@ -42,7 +42,7 @@ export function unhealed(site: Site): string | undefined {
 /** After any `forget`. */
 export function checkReleasedFiles(site: Site, name: string, isConfirmed: boolean): void {
   for (const entry of site.history.files) {
-    if (isConfirmed && isUnreferenced(entry)) continue;
+    if (isConfirmed && hasLostAllXattrs(site, entry)) continue;
 
     const offline = [...entry.node.blocks]
       .flatMap(([nr, { bytes, state }]) => (state === 'offline' ? blockId(nr, bytes) : []));

@@ -37,8 +37,8 @@
  *      for no copy.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
- *   8  Double fault: a released file loses its record and its references, and its other copies.
- *      Until the record is restored, `forget --confirm` takes the last copy for an earlier version.
+ *   8  Double fault: a released file loses its other copies, and silently its record and its
+ *      references. Until they are back, `forget --confirm` takes its copy for an earlier version.
  *   9  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
  *      the rule under which it was written: they go with it to a target of that rule, or to its
  *      replacement.
@@ -65,9 +65,11 @@ export function isSuperseded({ key }: SentObject, { node }: Entry): boolean {
   return records.length > 0 && !records.some(([, value]) => value.includes(`"${id}"`));
 }
 
-/** Limit 8: no xattr of the file names a container. */
-export function isUnreferenced({ node }: Entry): boolean {
-  return ![...node?.xattrs.keys() ?? []]
+/** Limit 8: since a fault, no xattr of the file names a container. */
+export function hasLostAllXattrs(site: Site, { node }: Entry): boolean {
+  if (node === null || !site.lostLocations.has(`uid ${node.uid}`)) return false;
+
+  return ![...node.xattrs.keys()]
     .some((name) => RECORD.test(name) || name.startsWith('scoutfs.hide.srch.totl.arc.'));
 }
 

@@ -2,9 +2,8 @@
  * Restores the lost records and references of released files before a target leaves. The check for
  * last copies finds files by their references, so it would miss them.
  *
- * Invariant: removing an xattr changes the inode, so such a file is ahead of the copy cursor, or
- * the copy pass has repaired it or marked it as failed. A repair changes no inode, so `adopt` has
- * to follow it.
+ * Invariant: losing an xattr changes the inode, so such a file is ahead of the copy cursor, or the
+ * copy pass has repaired it or marked it as failed.
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { inBatches, mapAhead } from '../../../util/async.js';
