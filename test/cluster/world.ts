@@ -322,6 +322,19 @@ class GatedDevice implements Device {
     await this.gate.pass();
   }
 
+  /** As with pwritev(2), a pause cannot come between the parts, and all end before the call. */
+  async writeParts(offset: number, parts: readonly Uint8Array[]): Promise<void> {
+    const writes: Promise<void>[] = [];
+    let at = offset;
+    for (const part of parts) {
+      writes.push(this.write(at, part));
+      at += part.length;
+    }
+
+    await Promise.allSettled(writes);
+    await Promise.all(writes);
+  }
+
   writeSync(offset: number, buf: Uint8Array): void {
     this.device.writeSync(offset, buf);
   }
