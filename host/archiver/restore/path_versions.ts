@@ -176,13 +176,18 @@ class Lister {
       if (head === undefined || found === undefined || tried.has(found.epoch)) continue;
       tried.add(found.epoch);
       const leaf = await this.leafOf(found.item);
-      if (leaf !== null && !this.versions.has(identityOf(leaf))) {
-        this.versions.set(identityOf(leaf),
-          { atMs: listed.timeMs, part: head.number, inode: leaf.inode,
-            isInconsistent: isInconsistent(leaf) });
-      }
+      if (leaf !== null) this.add(leaf, listed.timeMs, head.number);
       recovery.progress.update('checking versions', i + 1, parts.length, 'parts');
     }
+  }
+
+  /** Across timelines, a part with a higher number can be the earlier one. */
+  private add(leaf: Leaf, atMs: number, part: number): void {
+    const identity = identityOf(leaf);
+    if (atMs >= (this.versions.get(identity)?.atMs ?? Infinity)) return;
+
+    this.versions.set(identity,
+      { atMs, part, inode: leaf.inode, isInconsistent: isInconsistent(leaf) });
   }
 
   private async headAt(atMs: number): Promise<ListedPart | undefined> {

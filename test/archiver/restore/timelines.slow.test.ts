@@ -107,6 +107,12 @@ for (const recovered of ['rebuild', 'dump'] as const) {
   });
 }
 
+void t.test('a version that both timelines have is listed with its earliest time', async (t) => {
+  // These changes move one file to the same path in both histories.
+  const site = await ForkedSite.build('dump', seeded(66));
+  await checkRoot(t, site, lastVersions(site));
+});
+
 void t.test('--at warns if the end of an overlapping timeline has expired', async (t) => {
   const site = await ForkedSite.build('rebuild', seeded(1));
   const { near, far } = site.s;
