@@ -3,7 +3,8 @@
  * last copies finds files by their references, so it would miss them.
  *
  * Invariant: losing an xattr changes the inode, so such a file is ahead of the copy cursor, or the
- * copy pass has repaired it or marked it as failed.
+ * copy pass has repaired it or marked it as failed. The exception is corruption that `repair` has
+ * not noticed, which only a rescan or `adopt` finds.
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { inBatches, mapAhead } from '../../../util/async.js';
