@@ -172,7 +172,7 @@ class MountDaemon implements Daemon {
 
   private async start(how: StartOptions & DaemonOptions): Promise<Mount> {
     const { cfg, log, countCrossings } = this;
-    const options = { ...how, countCrossings, daemon: this };
+    const options = { ...how, countCrossings, daemon: this, isUnrestricted: cfg.isUnrestricted };
     this.mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir, options);
     return this.mount;
   }

@@ -32,8 +32,8 @@ function hostOperations(io: CommandIo, commands: readonly CommandSpec[]): HostOp
   return {
     archiveHost: hostOf,
     recoveryEffects,
-    mount: (dataDevice, dir, options) =>
-      mountSupervised(io, { dataDevice, dir, options: options.join() }),
+    mount: (dataDevice, dir, options, how) =>
+      mountSupervised(io, { dataDevice, dir, options: options.join(), ...how }),
     unmount: (dir, options) => unmountDir(io, dir, options),
     installHelpers: () => installHelpers(commands),
     startAgent: startAgentUnit,

@@ -13,6 +13,7 @@ import type { Clock } from '../env/clock.js';
 import type { Op } from '../mount/op.js';
 import { Wait, beforeRetry } from '../mount/op.js';
 import type { IndexHold } from './index_hold.js';
+import type { InodeRec } from './inode_item.js';
 import type { Quotas } from './quota.js';
 
 /** The open inodes of all other mounts in one group of 1024. */
@@ -47,7 +48,13 @@ export interface FsContext {
   readonly formatVersion: number;
   /** Whether POSIX ACLs are enabled. */
   readonly acl: boolean;
+  /** Neither retention nor quotas are enforced. */
+  readonly isUnrestricted: boolean;
 }
+
+/** Whether retention forbids this mount to change the inode. */
+export const isProtected = (cx: FsContext, inode: InodeRec): boolean =>
+  inode.retained && !cx.isUnrestricted;
 
 /**
  * Retries one step after each `Wait` until it completes.

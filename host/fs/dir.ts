@@ -25,6 +25,7 @@ import { MODE_READ, MODE_WRITE } from '../mount/op.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { Acls } from './acl_xattr.js';
 import type { FsContext } from './context.js';
+import { isProtected } from './context.js';
 import { DIRENT_BYTES, Entries, checkName, direntType, latin1Name, readdirType } from './dirent.js';
 import type { Entry } from './dirent.js';
 import type { Inodes } from './inode.js';
@@ -261,7 +262,7 @@ export class Dirs {
     if (rmdir && !inode.isDir) throw errnoError('ENOTDIR');
     if (!rmdir && inode.isDir) throw errnoError('EISDIR');
     if (inode.isDir && inode.size > 0) throw errnoError('ENOTEMPTY');
-    if (inode.retained) throw errnoError('EPERM');
+    if (isProtected(this.cx, inode)) throw errnoError('EPERM');
     this.entries.prepareRemove(dirLock, lock, dirIno, entry);
     const last = isLastLink(inode);
     const orphanLock = last ? op.lockOrphan() : 0;

@@ -54,6 +54,7 @@ interface QuotaContext {
   readonly items: Items;
   readonly clock: Clock;
   readonly formatVersion: number;
+  readonly isUnrestricted: boolean;
 }
 
 /** A rule's place in the order of storage: its hash, and its number among equal hashes. */
@@ -133,7 +134,7 @@ export class Quotas {
   }
 
   private isExceeded(op: Op, quotaOp: number, inode: InodeRec): boolean {
-    if (this.empty) return false;
+    if (this.empty || this.cx.isUnrestricted) return false;
     const { projHi, projLo, uid, gid } = inode;
     const name = `${quotaOp} ${projHi} ${projLo} ${uid} ${gid}`;
     const known = this.results.get(name);

@@ -22,7 +22,7 @@ import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
 import type { Stop } from './block_map.js';
-import { repeat } from './context.js';
+import { isProtected, repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_WRITE } from './data_waiters.js';
 import type { Exclusive } from './exclusive.js';
@@ -162,7 +162,7 @@ export class ZeroRanges {
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = inodes.read(lock, ino);
     if (!inode.isReg) throw errnoError(inode.isDir ? 'EISDIR' : 'EINVAL');
-    if (inode.retained) throw errnoError('EPERM');
+    if (isProtected(this.d.cx, inode)) throw errnoError('EPERM');
     if (inode.truncating) throw new Wait(space.finishTruncate(op, ino));
 
     const size = (mode & FALLOC_KEEP_SIZE) === 0 ? maxPos(inode.size, end) : inode.size;

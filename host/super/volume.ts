@@ -61,6 +61,8 @@ export interface Volume extends OpenVolume {
   memory: HelperMemory;
   /** Calls of the core's exports are counted: for tests. */
   countCrossings: boolean;
+  /** See `DaemonOptions`. */
+  isUnrestricted?: boolean | undefined;
 }
 
 /** A random mount id: never 0, never all ones. @throws EIO if the source keeps returning those */

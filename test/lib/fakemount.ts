@@ -43,6 +43,7 @@ export interface FakeOptions {
   contigOnly?: boolean;
   formatVersion?: number;
   acl?: boolean;
+  isUnrestricted?: boolean;
   /** The ioctls refuse changes, as on a mount with `ro`. */
   readOnly?: boolean;
   spaceGate?: (m: FakeMount) => SpaceGate;
@@ -244,9 +245,9 @@ export class FakeMount {
     this.prealloc = {
       preallocBlocks: o.preallocBlocks ?? 2048, contigOnly: o.contigOnly ?? true,
     };
-    const [spaceGate, { kernel }] = [o.spaceGate?.(this), o];
+    const [spaceGate, { kernel, isUnrestricted }] = [o.spaceGate?.(this), o];
     this.fs = new FileSystem(
-      { ...this.deps(o), ...spaceGate && { spaceGate }, ...kernel && { kernel } });
+      { ...this.deps(o), isUnrestricted, ...spaceGate && { spaceGate }, ...kernel && { kernel } });
     this.makeRoot(o.formatVersion ?? 2);
   }
 

@@ -1,6 +1,9 @@
 /**
  * The mount on which `scoutfs recover` works. No user and no service finds it.
  *
+ * It enforces neither retention nor quotas: the original volume has allowed the changes that a
+ * recovery repeats, but the flags and limits of a dump are those of an earlier time.
+ *
  * Invariants
  *   - it is below a directory that only root can enter, and has a cluster key that only root has
  *   - its daemon outlives a killed command, and the next run takes the mount over
@@ -9,7 +12,8 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { mountOn } from '../../env/os/mount_table.js';
-import { daemonRuns, listMounts, makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
+import { daemonRuns, isUnrestrictedMount, listMounts, makePublicDir, mountAt, runRoot }
+  from '../../env/os/rundir.js';
 import { joinElement } from '../../mount/options.js';
 import { useKeyFile } from '../cluster_key_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
@@ -60,7 +64,10 @@ export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
 export async function mountPrivately(s: Setup, mount: string, d: Devices, slot: SlotConfig | null):
 Promise<void> {
   await waitUntilSettled(s, mount);
-  if (mountAt(mount)?.connection != null && mountOn(mount)?.flags.includes('rw') === true) return;
+  const left = mountAt(mount);
+  // The mount that an earlier release has left is restricted.
+  const isUsable = left?.connection != null && isUnrestrictedMount(left);
+  if (isUsable && mountOn(mount)?.flags.includes('rw') === true) return;
   await unmountPrivately(s, mount);
 
   makePublicDir(runRoot());
@@ -74,5 +81,5 @@ Promise<void> {
     await useKeyFile(key, 'create', s.io.env.random);
     options.push(`quorum_slot_nr=${slot.nr}`, joinElement('cluster_key', key));
   }
-  await s.host.mount(d.data, mount, options);
+  await s.host.mount(d.data, mount, options, { isUnrestricted: true });
 }

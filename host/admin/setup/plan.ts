@@ -28,7 +28,8 @@ export interface HostOperations {
   archiveHost(volume: MountedVolume, io: ToolIo): ArchiveHost;
   /** Uses the kit's keys in memory. */
   recoveryEffects(io: ToolIo, kit: Kit): RecoveryEffects;
-  mount(dataDevice: string, dir: string, options: readonly string[]): Promise<unknown>;
+  mount(dataDevice: string, dir: string, options: readonly string[],
+    how?: { isUnrestricted: boolean }): Promise<unknown>;
   unmount(dir: string, options?: { force: boolean }): Promise<unknown>;
   installHelpers(): unknown;
   /** Does nothing unless systemd supervises the mount. */

@@ -142,8 +142,8 @@ export class DatalessFiles implements AsyncDisposable {
    */
   async removeUnarchived(lost: InoBitmap, listener: LossListener): Promise<number> {
     const reported = new InoBitmap();
-    for await (const { own: { ino, retention }, paths } of this.all()) {
-      if (retention || !this.unarchived.has(ino) || !lost.has(ino)) continue;
+    for await (const { own: { ino }, paths } of this.all()) {
+      if (!this.unarchived.has(ino) || !lost.has(ino)) continue;
       if (await withOpen(this.volume, BigInt(ino), lacksData) !== true) continue;
 
       await listener.onLoss(BigInt(ino), REMOVED);
@@ -171,7 +171,7 @@ export class DatalessFiles implements AsyncDisposable {
         const file = await datalessFile(volume, (await old.inode()).ino);
         if (refusal !== null || awaitsTarget || file?.own.ino !== newest.ino) return false;
 
-        if (!reported.has(newest.ino) && !file.own.retention) {
+        if (!reported.has(newest.ino)) {
           onSuspect({ path: file.paths[0] as Buffer, outcome: 'replaced', reason: REPLACED });
         }
         reported.add(newest.ino);

@@ -9,7 +9,7 @@
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import { typeOf } from '../volume/file_type.js';
-import { hasAttributes, seal, setProject } from './attributes.js';
+import { clearRetention, hasAttributes, seal, setProject } from './attributes.js';
 import { ExistingFile, hasType } from './compare.js';
 import type { Destination } from './destination.js';
 import type { Place } from './report.js';
@@ -111,6 +111,7 @@ async function correct(dest: Destination, old: TreeFile, stat: TreeStat, place: 
   await using readable = dest.isScoutfs && typeOf(inode) === 'file' ? await old.reopen() : null;
   const [file, attempt] = [readable ?? old, dest.attempt(place)];
   if (await hasAttributes(file, stat, inode, dest.isScoutfs)) return;
+  if (readable !== null && dest.o.isReplica === true) await clearRetention(readable);
   await dest.makeWritable(file, stat.mode);
   await dest.removeExtraXattrs(file, place, inode);
   if (readable !== null) await setProject(file, inode, null, attempt);

@@ -131,6 +131,8 @@ Promise<void> {
   const withTimes = dest.o.isReplica === true || dest.o.isRepair === true;
   if (!dest.isScoutfs || typeOf(inode) !== 'file' || !(withTimes || inode.retention)) return;
   await using readable = file.mode === 'path' ? await file.reopen() : null;
-  if (readable !== null && inode.retention) await clearRetention(readable);
+  // Only a replica loses a flag that its line lacks.
+  const mayClear = inode.retention || dest.o.isReplica === true;
+  if (readable !== null && mayClear) await clearRetention(readable);
   await seal(readable ?? file, inode, withTimes, dest.attempt(place));
 }

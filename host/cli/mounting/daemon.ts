@@ -28,6 +28,8 @@ export interface DaemonConfig {
   logLevel: string;
   /** The dead mount on `dir`. The start is cancelled if that is unmounted meanwhile. */
   deadRid?: string | undefined;
+  /** See `DaemonOptions`. It is no mount option, so that only `recover` can request it. */
+  isUnrestricted?: boolean | undefined;
 }
 
 /** File descriptor on which the daemon reports. */

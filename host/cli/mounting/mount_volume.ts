@@ -15,7 +15,8 @@ import { makeDefaultLog } from '../../env/os/log_dir.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath, realPath } from '../../env/os/path_bytes.js';
 import { requireProcfs } from '../../env/os/proc.js';
-import { isLeaving, listMounts, mountAt, stagingDirOf } from '../../env/os/rundir.js';
+import { isLeaving, isUnrestrictedMount, listMounts, mountAt, stagingDirOf }
+  from '../../env/os/rundir.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import {
   joinElement, mountFlags, parseOptions, splitElement, splitOptions,
@@ -39,6 +40,7 @@ export interface MountRequest {
   logLevel: string;
   /** See `DaemonConfig`. */
   deadRid?: string;
+  isUnrestricted?: boolean;
   /** Reports progress to the user. */
   print?: (line: string) => void;
 }
@@ -131,6 +133,7 @@ async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: s
  * Reattaches a running daemon with this quorum slot that has no mount point here. That happens when
  * a container holds a copy of the mount, or a process holds a file after a lazy unmount.
  * @returns the mount, or null when there is no such daemon
+ * @throws EBUSY if that is the daemon of a recovery, which no user may reach
  */
 async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
   o: MountOptions): Promise<StartedMount | null> {
@@ -139,6 +142,11 @@ async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
     m.quorumSlotNr === slotNr && m.connection !== null && isHeld(m.connection, table) &&
     !table.some((e) => e.minor === m.connection?.minor) && isSameDevice(m.metaDevice, metaDevice));
   if (kept?.connection === undefined || kept.connection === null) return null;
+  if (isUnrestrictedMount(kept)) {
+    throw errnoError('EBUSY', `process ${kept.pid} still serves the private mount of a recovery: `
+      + 'end the processes and containers that use it');
+  }
+
   const opts = { source: kept.dataDevice, dir, subtype: 'scoutfs', readOnly: o.readOnly,
     extra: mountFlags(o),
     staging: kept.connection.isNested === true ? stagingDirOf(kept.ident) : undefined };
@@ -172,6 +180,7 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   const givenLog = r.logPath === null ? null : resolve(r.logPath);
   const logPath = givenLog ?? (r.foreground ? null : makeDefaultLog());
   if (logPath !== null) checkLogPath(logPath, dir);
-  const { logLevel, deadRid } = r;
-  return startDaemon(clock, { dataDevice, dir, options, logPath, logLevel, deadRid }, r.print);
+  const { logLevel, deadRid, isUnrestricted } = r;
+  return startDaemon(clock,
+    { dataDevice, dir, options, logPath, logLevel, deadRid, isUnrestricted }, r.print);
 }

@@ -9,7 +9,7 @@ import type { MountRequest } from './mount_volume.js';
 import { isUnderSystemd, mountRecordingRefusal, startSupervision } from './supervision.js';
 
 type Wanted = Pick<MountRequest, 'dataDevice' | 'dir' | 'options'> &
-  Partial<Pick<MountRequest, 'logPath' | 'logLevel'>>;
+  Partial<Pick<MountRequest, 'logPath' | 'logLevel' | 'isUnrestricted'>>;
 
 /** Prints its warnings. @returns the mount's ident, when it serves requests */
 export async function mountSupervised(io: ToolIo, wanted: Wanted): Promise<string> {

@@ -9,6 +9,7 @@
  *       origin         "<boot id> <inode of the record>": a copy on a cloned host has others
  *       fsid, rid      16 hex digits
  *       mount_point, data_device, meta_device, quorum_slot_nr
+ *       unrestricted   exists if the mount enforces neither retention nor quotas
  *       waiters        see waiter_signal.ts
  *       connection     "<minor> <mark> <descriptor>" of the FUSE connection, once it is mounted,
  *                      and "nested" if the volume is not the connection's root
@@ -43,6 +44,7 @@ const DEFAULT_ROOT = '/run/scoutfs';
 const RECORDS = '.mounts';
 /** A file of a record that its daemon keeps locked as long as it lives. */
 const LIFE = 'life';
+const UNRESTRICTED = 'unrestricted';
 /** Where upstream's kernel module shows its mounts. */
 export const KERNEL_ROOT = '/sys/fs/scoutfs';
 const SYSFS_MAGIC = 0x62656572;
@@ -78,6 +80,7 @@ export interface MountDescription {
   dataDevice: string;
   metaDevice: string;
   quorumSlotNr: number | null;
+  isUnrestricted?: boolean | undefined;
 }
 
 export function runRoot(): string {
@@ -151,6 +154,7 @@ export function createRunDir(d: MountDescription): string {
     data_device: `${d.dataDevice}\n`,
     meta_device: `${d.metaDevice}\n`,
     quorum_slot_nr: `${d.quorumSlotNr ?? -1}\n`,
+    ...d.isUnrestricted === true && { [UNRESTRICTED]: '' },
   };
   for (const [name, text] of Object.entries(files)) {
     writePublicFile(join(dir, name), encodePath(text));
@@ -176,6 +180,9 @@ export function holdsLife(m: MountInfo): boolean | null {
     return null;
   }
 }
+
+export const isUnrestrictedMount = (m: MountInfo): boolean =>
+  fs.existsSync(join(m.dir, UNRESTRICTED));
 
 /** Records a mount's FUSE connection. */
 export function recordConnection(recordDir: string, fuse: FuseMount, isNested: boolean): void {

@@ -16,6 +16,8 @@ import type { Op } from '../../mount/op.js';
 import { MODE_WRITE } from '../../mount/op.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { errnoError } from '../../observe/errors.js';
+import type { FsContext } from '../context.js';
+import { isProtected } from '../context.js';
 import type { BlockRange } from '../exclusive.js';
 import type { Inodes } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
@@ -39,6 +41,7 @@ export const MOVE_STAGE = 1n;
 const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
 export interface DataDeps extends Pick<CallerDescriptors, 'fileOf' | 'checkBindMounts'> {
+  data: { cx: FsContext };
   inodes: Inodes;
   openFiles: OpenFiles;
   releases: Releases;
@@ -139,7 +142,7 @@ export function dataIoctls(d: DataDeps): Handlers {
         if (!d.permissions.may(op, inv.call, ino, MAY_WRITE)) throw errnoError('EACCES');
         return d.releases.punch(op, ino, range, (inode) => {
           checkVersion(inode, dataVersion);
-          if (inode.retained) throw errnoError('EPERM');
+          if (isProtected(d.data.cx, inode)) throw errnoError('EPERM');
         }).then(done);
       };
     },
@@ -181,7 +184,7 @@ Move | null {
   const stage = flags === MOVE_STAGE;
   const pair = d.moves.read(op, fromIno, ino);
   const { from, to } = pair;
-  if (to.retained && !stage) throw errnoError('EPERM');
+  if (isProtected(d.data.cx, to) && !stage) throw errnoError('EPERM');
   const size = BigInt(from.size);
   const aligned = len % BLOCK_BYTES === 0n || fromOff + len === size;
   if (fromOff % BLOCK_BYTES !== 0n || toOff % BLOCK_BYTES !== 0n || !aligned) {
@@ -193,7 +196,7 @@ Move | null {
   if (!from.isReg || !to.isReg) throw errnoError('EINVAL');
   const may = [fromIno, ino].every((i) => d.permissions.may(op, call, i, MAY_WRITE));
   if (!may) throw errnoError('EACCES');
-  const check: Move['check'] = (now) => { checkMove(now, stage ? dataVersion : null); };
+  const check: Move['check'] = (now) => { checkMove(d.data.cx, now, stage ? dataVersion : null); };
   check(pair);
   return {
     from: fromIno, to: ino, stage, check, fromBlock: Number(fromOff / BLOCK_BYTES),
@@ -202,8 +205,8 @@ Move | null {
 }
 
 /** `version` is the target's expected version when staging. @throws EPERM, ESTALE, ENODATA */
-function checkMove({ from, to }: Pair, version: bigint | null): void {
-  if (from.retained || (to.retained && version === null)) throw errnoError('EPERM');
+function checkMove(cx: FsContext, { from, to }: Pair, version: bigint | null): void {
+  if (isProtected(cx, from) || (isProtected(cx, to) && version === null)) throw errnoError('EPERM');
   if (version !== null) checkVersion(to, version);
   if (from.offlineBlocks > 0 || (to.offlineBlocks > 0 && version === null)) {
     throw errnoError('ENODATA');

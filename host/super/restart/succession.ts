@@ -45,9 +45,12 @@ export interface Daemon {
   crash(): never;
 }
 
-/** Options of `Mount.start` that the library lacks: another program cannot be replaced. */
+/** Options of `Mount.start` that the library lacks. */
 export interface DaemonOptions {
+  /** For restarts, which cannot replace another program. */
   daemon?: Daemon;
+  /** For the private mount of a recovery: it enforces neither retention nor quotas. */
+  isUnrestricted?: boolean | undefined;
   /** The mount of this process's previous program, which is continued. */
   succession?: Succession | undefined;
 }
