@@ -50,6 +50,10 @@ export class InoPool {
     return ino;
   }
 
+  discardBelow(ino: number): void {
+    if (this.next < ino) this.nr = 0;
+  }
+
   private advance(by: number): void {
     const n = Math.min(by, this.nr);
     this.next += n;
@@ -87,6 +91,10 @@ export class SpreadInoPool {
     if (group.nr > 1) this.groups.push({ first: group.first + 1, nr: group.nr - 1 });
     return group.first;
   }
+
+  discardBelow(ino: number): void {
+    this.groups = this.groups.filter(({ first }) => first >= ino);
+  }
 }
 
 type Pool = InoPool | SpreadInoPool;
@@ -115,6 +123,13 @@ export class InoPools {
     const pool = isDir && perLock === LOCK_INODE_GROUP_NR ? this.dirs : this.others;
     if (pool.empty) throw new Wait(this.refill(pool));
     return pool.take(perLock);
+  }
+
+  /** Call it once the server gives no number below `ino`. */
+  async discardBelow(ino: number): Promise<void> {
+    await Promise.allSettled(this.refills.values());
+    this.dirs.discardBelow(ino);
+    this.others.discardBelow(ino);
   }
 
   private refill(pool: Pool): Promise<void> {

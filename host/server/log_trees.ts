@@ -16,6 +16,7 @@ import {
   ALLOC_FLAG_LOW, ALLOC_LIST_MAX_BLOCKS, LogTrees, NetInodeAlloc, NetRoots,
   VOLOPT_DATA_ALLOC_ZONE_BLOCKS_BIT,
 } from '../core/format.js';
+import { COUNTER_MAX } from '../core/load_gap.js';
 import { Rec } from '../core/trees.js';
 import { decode, encode } from '../net/messages.js';
 import { asScoutfsError, errnoError, type ScoutfsError } from '../observe/errors.js';
@@ -43,7 +44,7 @@ const META_FILL_LEAST_BLOCKS = 1024;
 const DATA_FILL_LO_BLOCKS = 262144;
 export const DATA_FILL_TARGET_BLOCKS = 1048576;
 const ZONE_BITMAP_BYTES = 128;
-/** Maximum inode numbers per request: a hundred times what mounts request. */
+/** The limit of a request that would exceed COUNTER_MAX: a hundred times what mounts request. */
 const ALLOC_INODES_MAX = 1_048_576n;
 
 export class LogTreesService {
@@ -338,7 +339,9 @@ export class LogTreesService {
       const ino = commits.sup.nextIno;
       const left = BigInt(Number.MAX_SAFE_INTEGER - ino);
       const most = left < ALLOC_INODES_MAX ? left : ALLOC_INODES_MAX;
-      const nr = Number(requested < most ? requested : most);
+      // A recovery skips the numbers of a lost volume with one large request.
+      const fits = requested < most || requested <= COUNTER_MAX - ino;
+      const nr = Number(fits ? requested : most);
       commits.sup.nextIno = ino + nr;
       return Promise.resolve(encode(NetInodeAlloc, { ino, nr }));
     });

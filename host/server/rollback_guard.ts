@@ -11,7 +11,7 @@
  *
  * Spec: super.md 3.1.
  */
-import { counterAfterLoad } from '../core/load_gap.js';
+import { counterAfterLoad, nextInoAfterLoss } from '../core/load_gap.js';
 import type { DeviceRole } from '../disk/rollback_marks.js';
 import { rollbackText, rolledBackDevice, writeRollbackMark } from '../disk/rollback_marks.js';
 import type { TimerHandle } from '../env/clock.js';
@@ -110,7 +110,7 @@ export class RollbackGuard {
 
     await commits.transact(() => {
       commits.raiseSeq(counterAfterLoad(commits.seq, clock.now()));
-      commits.sup.nextIno = counterAfterLoad(commits.sup.nextIno, clock.now());
+      commits.sup.nextIno = nextInoAfterLoss(commits.sup.nextIno, clock.now(), null);
       return Promise.resolve();
     });
     await this.write(() => this.markMetadata(0));

@@ -8,6 +8,7 @@
  *   opened_inodes                                    ours: for archive agents, fs/opened_inodes.ts
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
  *   clone_id                                         ours: likewise, disk/clone_id.ts
+ *   next_ino                                         ours: likewise, core/load_gap.ts
  *   waiting_users, waiting_threads                   ours: likewise, fs/data_waiters.ts
  *   dropped_pages                                    ours: observe/dropped_pages.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
@@ -30,6 +31,7 @@
  */
 import type { VolumeOptions } from '../core/format.js';
 import { VOLOPT_DATA_ALLOC_ZONE_BLOCKS_BIT } from '../core/constants.js';
+import { COUNTER_MAX } from '../core/load_gap.js';
 import type { MountOptions } from '../mount/options.js';
 import { NUMBER_OPTIONS, parseCInteger, shownOptions } from '../mount/options.js';
 import type { ControlTree } from '../observe/control.js';
@@ -66,6 +68,10 @@ export interface ShownMount {
   compactDelayMs: number;
   /** The value of one counter, the quorum thread's included. `nr` is a member of `C`. */
   counter(nr: number): number | Promise<number>;
+  /** The first inode number that the server has not given to a mount. */
+  nextIno(): Promise<number>;
+  /** This mount and the server issue no lower number afterwards. @throws EOPNOTSUPP, EROFS */
+  skipInos(first: number): Promise<void>;
   getVolopt(): Promise<VolumeOptions>;
   setVolopt(options: VolumeOptions): Promise<void>;
   clearVolopt(options: VolumeOptions): Promise<void>;
@@ -99,6 +105,14 @@ export function addMountFiles(tree: ControlTree, m: ShownMount): void {
   tree.add('sync_log', { read: () => `${Number(m.hasSyncLog)}\n` });
   tree.add('fsid', { read: () => `${hex16(m.fsid)}\n` });
   tree.add('clone_id', { read: () => `${m.cloneId}\n` });
+  tree.add('next_ino', {
+    read: () => line(m.nextIno()),
+    write: (text) => {
+      const first = /^\d+\n?$/.test(text) ? Number(text) : Infinity;
+      if (first > COUNTER_MAX) throw errnoError('EINVAL', 'next_ino must be a number up to 2^52');
+      return m.skipInos(first);
+    },
+  });
   tree.add('rid', { read: () => `${hex16(m.rid)}\n` });
   tree.add('options', { read: () => `${shownOptions(m.options)}\n` });
   tree.add('log_level', {

@@ -55,6 +55,20 @@ async function pendingText(client: MountClient, clock: Clock): Promise<string> {
   return ours.map((p) => `${pendingLine(p, nowMs)}\n`).join('') + theirs;
 }
 
+async function nextIno(vol: Volume): Promise<number> {
+  return (await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper)).nextIno;
+}
+
+async function skipInos(client: MountClient, vol: Volume, first: number): Promise<void> {
+  const count = first - await nextIno(vol);
+  if (count > 0) {
+    const { ino, nr } = await client.client.allocInodes(count);
+    if (ino + nr < first) throw errnoError('EOPNOTSUPP', 'the leader runs an earlier release');
+  }
+
+  await client.inos.discardBelow(first);
+}
+
 export function membersView(clock: Clock, client: MountClient, vol: Volume): MembersView {
   const members = new MembersView(clock, vol.metaDevice, vol.metaSuper, {
     core: client.core,
@@ -97,6 +111,8 @@ export function shownMount(clock: Clock, client: MountClient, vol: Volume, log: 
       if (client.member === null) return own;
       return client.member.counters().then((c) => own + (c[nr] ?? 0));
     },
+    nextIno: () => nextIno(vol),
+    skipInos: (first) => skipInos(client, vol, first),
     getVolopt: () => client.client.getVolopt(),
     setVolopt: (options) => client.client.setVolopt(options),
     clearVolopt: (options) => client.client.clearVolopt(options),

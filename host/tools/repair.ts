@@ -23,7 +23,7 @@
  */
 import { FLAG_IS_META_BDEV, LOCK_INODE_GROUP_NR, SUPER_BLKNO } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
-import { counterAfterLoad } from '../core/load_gap.js';
+import { counterAfterLoad, nextInoAfterLoss } from '../core/load_gap.js';
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
@@ -411,7 +411,7 @@ class Repair {
       keepsUnverified: opts.keepsUnverified === true, overwritten,
       keepsPermissions: opts.keepsPermissions === true, isSuperLost: this.metaSuper === null,
       data: overlayDevice(this.data, loggedData), discarded,
-      nextIno: isLikeLoad ? counterAfterLoad(nextIno, now) : nextIno,
+      nextIno: isLikeLoad ? nextInoAfterLoss(nextIno, now, null) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
     this.report.notes.push(...outcome.notes);

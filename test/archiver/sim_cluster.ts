@@ -90,6 +90,9 @@ export function countBlocks(node: SimNode, state: Block['state']): number {
   return count;
 }
 
+/** The five groups of inode numbers that `newNode` fills together. */
+const INO_ROUND = 5 * 1024;
+
 export class SimCluster {
   readonly nodes = new Map<bigint, SimNode>();
   readonly mounts = new Set<SimMount>();
@@ -98,6 +101,8 @@ export class SimCluster {
   /** Whether writers wait for space, and how often one has. */
   writersWait = false;
   spaceWaits = 0;
+  /** Whether its mounts have the control file `next_ino`, unlike those of upstream's module. */
+  skipsInos = false;
   /** Called after each commit. */
   onCommit: (() => void) | null = null;
   private lastSeq = 1n;
@@ -136,6 +141,14 @@ export class SimCluster {
     };
   }
 
+  get nextIno(): number {
+    return 1024 + Math.ceil(Number(this.inodesMade) / INO_ROUND) * INO_ROUND;
+  }
+
+  skipInos(first: number): void {
+    if (first > this.nextIno) this.inodesMade = BigInt(Math.ceil(first / INO_ROUND) * INO_ROUND);
+  }
+
   get committedSeq(): bigint {
     let seq = this.lastSeq;
     for (const { seq: open } of this.mounts) if (open !== null && open <= seq) seq = open - 1n;
@@ -162,8 +175,8 @@ export class SimCluster {
   clone(clock = this.clock): SimCluster {
     const copy = new SimCluster(clock, this.fsid);
     for (const [ino, node] of this.committedNodes()) copy.nodes.set(ino, cloneNode(node));
-    const { capacityBytes, lastSeq, lastRid, inodesMade } = this;
-    return Object.assign(copy, { capacityBytes, lastSeq, lastRid, inodesMade });
+    const { capacityBytes, lastSeq, lastRid, inodesMade, skipsInos } = this;
+    return Object.assign(copy, { capacityBytes, lastSeq, lastRid, inodesMade, skipsInos });
   }
 
   /** The committed meta index. */

@@ -306,7 +306,20 @@ export class SimVolume implements Volume {
   readonly locking = new Set<{ ino: bigint }>();
   private cachedTotals = { atMs: -Infinity, nodes: [] as [string, number][] };
 
-  constructor(readonly mount: SimMount) {}
+  nextIno?: () => Promise<number | null>;
+  skipInos?: (first: number) => Promise<boolean>;
+
+  constructor(readonly mount: SimMount) {
+    const { cluster } = mount;
+    if (!cluster.skipsInos) return;
+
+    this.nextIno = () => Promise.resolve(cluster.nextIno);
+    this.skipInos = async (first) => {
+      await this.step('skip inodes');
+      cluster.skipInos(first);
+      return true;
+    };
+  }
 
   kill(): void {
     this.isKilled = true;

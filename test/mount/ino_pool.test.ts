@@ -91,3 +91,23 @@ void t.test('exhausted inode numbers, and an invalid server response', async (t)
     () => Promise.resolve({ first: Number.MAX_SAFE_INTEGER, nr: 10 }), () => 1024);
   t.equal(await take(wraps, false).catch((e: unknown) => asScoutfsError(e).errno), 'EINVAL');
 });
+
+void t.test('a skip discards lower numbers, also those of a pending request', async (t) => {
+  let next = 1024;
+  const pools = new InoPools(async (nr) => {
+    const range = { first: next, nr };
+    next += nr;
+    await new Promise(setImmediate);
+    return range;
+  }, () => 1024);
+  await take(pools, true);
+  t.throws(() => pools.take(false), 'the pool of files waits for the server');
+
+  next = 2 ** 30;
+  await pools.discardBelow(next);
+  t.equal(await take(pools, false), 2 ** 30);
+  t.equal(await take(pools, true), 2 ** 30 + INO_REQUEST_NR);
+
+  await pools.discardBelow(2 ** 30);
+  t.equal(await take(pools, false), 2 ** 30 + 1, 'a repetition wastes nothing');
+});

@@ -129,6 +129,8 @@ t.test('inode numbers run out without an error, and never repeat', async (t) => 
   t.strictSame([two.ino, two.nr], [one.ino + 10, 0]);
   const many = await alloc(2n ** 64n - 1n);
   t.strictSame([many.ino, many.nr], [one.ino + 10, 2 ** 20], 'no request gets all numbers at once');
+  t.equal((await alloc(2n ** 51n)).nr, 2 ** 51, 'a recovery skips many');
+  t.equal((await alloc(2n ** 51n)).nr, 2 ** 20, 'but half of the numbers stay');
   await partsOf(ts).context.commits.transact(() => {
     partsOf(ts).context.commits.sup.nextIno = Number.MAX_SAFE_INTEGER - 5;
     return Promise.resolve();

@@ -2,7 +2,8 @@
  * The objects that name the owner of an archive. All fields are in the key, so the listing of the
  * catalogue, which precedes every write and deletion, shows them without another request.
  *
- *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS[.POLICY][.FORMAT].RANDOM
+ *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS[.POLICY][.FORMAT]
+ *     [.iNEXT_INO].RANDOM
  *   POLICY = REVISION.DIGEST.TARGETS.USE, if the policy has a revision (`policy/revision.ts`)
  *   FORMAT = vVERSION, or vVERSION-log for a volume with the sync log
  *
@@ -21,10 +22,13 @@ const OWNER_PREFIX = `${PART_PREFIX}owner.`;
 const COUNT = '(\\d{1,15})';
 const POLICY_FIELDS = `${COUNT}\\.([0-9a-f]{8})\\.([0-9a-f]{8})\\.(active|retired)\\.`;
 const FORMAT_FIELD = '(v\\d{1,4}(?:-log)?)\\.';
+const NEXT_INO_FIELD = 'i(\\d{1,10})\\.';
+/** NEXT_INO counts in this unit, because the length of a key is limited. */
+const INO_UNIT = 2 ** 20;
 /** Later releases can add fields before the last. */
 const FIELDS = new RegExp(`^${[COUNT, COUNT, '([0-9a-f]{16}[\\w-]*)', COUNT, COUNT,
   '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.(?:${POLICY_FIELDS})?`
-  + `(?:${FORMAT_FIELD})?`);
+  + `(?:${FORMAT_FIELD})?(?:${NEXT_INO_FIELD})?`);
 /** Owner records are listed after the part with this number. */
 const LAST_PART = 999_999_999_999;
 /** The `process` of a lease that several agents keep up, and of a record without a lease. */
@@ -44,6 +48,8 @@ export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inherite
   isRetired: boolean;
   /** The on-disk format of the volume, as `encodeFormat` returns it. */
   format?: string | undefined;
+  /** The volume had issued only lower inode numbers at `timeMs` (`issued_inos.ts`). */
+  nextIno?: number | undefined;
 }
 
 /** What a host sees of an owner that it runs itself, which is more than a lease shows. */
@@ -68,8 +74,9 @@ export function ownerKey(r: OwnerRecord, random: Uint8Array): string {
   const policy = r.revision === 0 ? []
     : [r.revision, r.policyDigest, r.targetsDigest, r.isRetired ? 'retired' : 'active'];
   const format = r.format === undefined ? [] : [r.format];
+  const nextIno = r.nextIno === undefined ? [] : [`i${Math.ceil(r.nextIno / INO_UNIT)}`];
   return OWNER_PREFIX + [r.epoch, r.serial, r.volume, r.agentMin, r.inheritedMs,
-    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, ...policy, ...format,
+    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, ...policy, ...format, ...nextIno,
     Buffer.from(random).toString('hex')].join('.');
 }
 
@@ -78,10 +85,12 @@ function parseOwnerKey(key: string): OwnerRecord | null {
   if (fields === null) return null;
   const [, epoch, serial, volume = '', agentMin, inherited, keep, time, lease, process = ''] =
     fields;
-  const [revision = 0, policyDigest = '', targetsDigest = '', use, format] = fields.slice(10);
+  const [revision = 0, policyDigest = '', targetsDigest = '', use, format, nextIno] =
+    fields.slice(10);
   return { epoch: Number(epoch), serial: Number(serial), volume, agentMin: Number(agentMin),
     inheritedMs: Number(inherited), keepMs: keep === 'forever' ? null : Number(keep),
     timeMs: Number(time), leaseMs: Number(lease), process, format,
+    nextIno: nextIno === undefined ? undefined : Number(nextIno) * INO_UNIT,
     revision: Number(revision), policyDigest, targetsDigest, isRetired: use === 'retired' };
 }
 

@@ -77,6 +77,8 @@ export class Snapshot {
   root: InodeLine | null = null;
   /** The number of names. */
   size = 0;
+  /** Of any line, including those of deleted inodes. */
+  highestIno = 0;
   /** Lines of verified parts that could not be decoded. */
   invalidLines = 0;
   private readonly entries: SpillTable;
@@ -202,6 +204,7 @@ export class Snapshot {
           continue;
         }
         previous = ino;
+        this.highestIno = inode.ino;
         if ('deleted' in inode) continue;
         await this.entries.addAll(this.entriesOf(inode, line));
       }

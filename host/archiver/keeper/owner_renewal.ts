@@ -10,6 +10,7 @@
  *   - an interim owner with an older policy repeats the newer revision, and the mark of a retired
  *     target. They stay true until a takeover confirms its policy.
  */
+import { INO_MARGIN } from '../../core/load_gap.js';
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { OwnerRecord } from '../catalogue/owner_record.js';
@@ -44,12 +45,18 @@ const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs', 'revision
  */
 export type LeaseAction = 'sole' | 'shared' | 'end' | 'leave' | 'rewrite';
 
-type Terms = Pick<OwnerRecord, (typeof TERMS)[number] | 'serial'>;
+type Terms = Pick<OwnerRecord, (typeof TERMS)[number] | 'serial' | 'nextIno'>;
+
+/** Without a lease, nothing else brings the recorded number up to date. */
+function hasRecentIno({ nextIno: recorded = -Infinity }: OwnerRecord, { nextIno }: Terms): boolean {
+  return nextIno === undefined || nextIno - recorded < INO_MARGIN / 2;
+}
 
 /** @param last the newest record on the target @returns null if that one will do */
 function nextRecord(ctx: Context, terms: Terms, action: LeaseAction, leaseMs: number,
   [last, newest]: (OwnerRecord | undefined)[]): OwnerRecord | null {
-  const isCurrent = last !== undefined && TERMS.every((name) => last[name] === terms[name]);
+  const isCurrent = last !== undefined && TERMS.every((name) => last[name] === terms[name]) &&
+    hasRecentIno(last, terms);
   const ended = { ...terms, timeMs: ctx.now(), leaseMs: 0, process: NO_PROCESS };
   if (action === 'end') return isCurrent && last.leaseMs === 0 ? null : ended;
   if (action === 'leave' && isCurrent) return null;
@@ -126,6 +133,7 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
     ...newestStamp([ownStamp(ctx), ...isInterim ? currentRecords(store) : []]),
     volume, epoch, inheritedMs, keepMs: longerOf(keepMs, tenure.formerKeepMs),
     format: await formatField(ctx, action, records[0]),
+    nextIno: await ctx.volume.nextIno?.() ?? undefined,
     serial: records.reduce((max, { serial }) => Math.max(max, serial), 0) + 1,
     agentMin: Math.max(hold !== null || inheritedMs > 0 ? GUARDED_VERSION : 1,
       tenure.timeline === undefined ? 1 : TIMELINE_VERSION,

@@ -8,7 +8,7 @@ import type { Volume } from '../volume/volume.js';
 
 export interface Counters {
   seq: bigint;
-  /** 0 in a volume whose seq has never jumped. */
+  /** Can be 0 in a volume whose seq has never jumped. */
   ino: bigint;
 }
 
@@ -18,5 +18,6 @@ export async function readCounters(volume: Volume): Promise<Counters> {
   const { committedSeq: seq } = await volume.stat();
   // No ioctl returns the next inode number.
   await using file = hasJumped(0n, seq) ? await volume.tempFile() : null;
-  return { seq, ino: await file?.ino() ?? 0n };
+  // A rebuild can have skipped as many numbers as a load does.
+  return { seq, ino: await file?.ino() ?? BigInt(await volume.nextIno?.() ?? 0) };
 }

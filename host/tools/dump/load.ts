@@ -17,7 +17,7 @@ import {
   BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, QuorumConfig,
   SUPER_BLKNO, SuperBlock,
 } from '../../core/format.js';
-import { counterAfterLoad } from '../../core/load_gap.js';
+import { counterAfterLoad, nextInoAfterLoss } from '../../core/load_gap.js';
 import { setU64 } from '../../core/u64.js';
 import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
@@ -102,7 +102,7 @@ function advanceCounters(block: Uint8Array, replaced: Pick<SuperBlock, 'seq' | '
   const { seq, nextIno } = SuperBlock.read(v, 0);
   const now = clock.now();
   setU64(v, SEQ_OFFSET, counterAfterLoad(Math.max(seq, replaced.seq), now));
-  setU64(v, NEXT_INO_OFFSET, counterAfterLoad(Math.max(nextIno, replaced.nextIno), now));
+  setU64(v, NEXT_INO_OFFSET, nextInoAfterLoss(Math.max(nextIno, replaced.nextIno), now, null));
   v.setUint32(0, blockCrc(block), true);
 }
 
