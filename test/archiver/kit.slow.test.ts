@@ -120,7 +120,8 @@ t.test('release 0.4.0 reads a new kit', { skip: skipWithoutCommit(RELEASE_0_4_0)
   const program = await buildRelease(RELEASE_0_4_0);
   const host = new Host();
   const { kit } = await host.write();
-  await writeKit(host.kit, { policy: kit, archiveId: 'one', revision: 2 }, io);
+  await writeKit(host.kit, { policy: kit, archiveId: 'one', revision: 2, mountOptions: ['nodev'] },
+    io);
   fs.rmSync(host.etc, { recursive: true });
 
   execFileSync(process.execPath, [program, 'archive', 'kit', '--install', host.kit]);

@@ -22,7 +22,7 @@ const edited = (text: string): string => text.replace(/^sha256: .*/m, 'sha256: e
 
 /** Its files have white space that matters, and the characters that structure a kit. */
 const KIT: Kit = decodeKit(edited(fixture('0.4.0.kit'))
-  .replace('\n\n[policy]', '\nrevision: 7\n[policy]')
+  .replace('\n\n[policy]', '\nrevision: 7\nmount_options: idmap=1,nosuid\n[policy]')
   .replace('folder: /srv/archive', 'folder: "/srv/två  ord"')
   .replace('secret_key = dummy', 'secret_key =\tIl1O0#a|b>c\n| > [spare] sha256: 1'), 'kit');
 const TEXT = encodeKit(KIT);

@@ -1,8 +1,8 @@
 /**
  * Writes a recovery kit from this host's files, reads one, and installs its files on a host.
  *
- *   state: arc.kit   {at,host,policy,files,keys}   digests of the latest kit's sources, and the
- *                                                  public keys of the identities that kits have
+ *   state: arc.kit   {at,host,policy,files,options,keys}   the latest kit's sources, and the public
+ *                                                          keys of the identities that kits have
  *
  * Invariants
  *   - a new kit has every identity of the kit that it replaces
@@ -17,9 +17,12 @@ import { STATE, parseIdentities, parseKeys, profilesIn, readCa, readPolicy }
   from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
+import { readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { createFile, replaceFile } from '../../env/os/whole_file.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { SETUP_OPTIONS, portableOptions } from '../../mount/portable_options.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
@@ -45,6 +48,8 @@ export interface KitSource {
   archiveId: string | null;
   /** The revision of the policy. */
   revision?: number | undefined;
+  /** By default, those of the kit that is replaced. */
+  mountOptions?: readonly string[] | undefined;
   /** Identities that the host does not have, such as the offline one. */
   spare?: readonly string[];
 }
@@ -156,6 +161,13 @@ async function hostFiles(policy: Policy): Promise<KitFile[]> {
   return files;
 }
 
+/** @returns undefined without a line in fstab, and for a mount that only serves backups */
+function hostOptions(mountPath: string): string[] | undefined {
+  const entry = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === mountPath);
+  const isForBackups = entry?.options.some((o) => ['ro', 'norecovery', 'nostage'].includes(o));
+  return entry?.isScoutfs !== true || isForBackups ? undefined : portableOptions(entry.options);
+}
+
 /** @returns what a blank host needs besides the kit @throws if a file of the kit is unusable */
 function checkContents({ policy, files }: Kit): string[] {
   const textOf = (path: string): string => files.find(({ name }) => name === path)?.text ?? '';
@@ -261,6 +273,7 @@ export async function writeKit(path: string, source: KitSource,
   const known = [...old === null ? [] : identitiesIn(old), ...source.spare ?? []];
   const kit: Kit = { policy, text, files, createdMs: nowMs(io.env.clock),
     archiveId: source.archiveId ?? old?.archiveId ?? null, revision: source.revision,
+    mountOptions: source.mountOptions ?? old?.mountOptions,
     spare: [...new Set(known.flatMap(identityLines))].filter((line) => !used.includes(line)) };
   const warnings = [...checkContents(kit), ...unusedKeysWarnings(kit)].map(printable);
   // A kit that gains its encoded copy is worth storing again.
@@ -295,7 +308,8 @@ export async function recordKit(ctx: Context, kit: Kit, files = kit.files): Prom
   const own = recipientsIn(kit);
   const known = [own, (await ctx.state.get(STATE.kit))?.keys].flat();
   const keys = [...new Set(ctx.policy.targets.flatMap(keysOf))].filter((k) => known.includes(k));
-  await ctx.state.set(STATE.kit, { at: kit.createdMs, host: ctx.effects.process.host,
+  const options = kit.mountOptions && portableOptions(kit.mountOptions);
+  await ctx.state.set(STATE.kit, { at: kit.createdMs, host: ctx.effects.process.host, options,
     policy: ctx.policyId, files: digestOf(ctx.policy, files), keys }).catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'EROFS') throw e;
   });
@@ -303,7 +317,7 @@ export async function recordKit(ctx: Context, kit: Kit, files = kit.files): Prom
 }
 
 /** Writes the kit of a volume's archive, and records that in the volume. */
-export async function saveKit(ctx: Context, path: string, io: OutputIo,
+export async function saveKit(ctx: Context, mountPath: string, path: string, io: OutputIo,
   spare: readonly string[] = []): Promise<WrittenKit> {
   const { policy, policyText: text } = ctx;
   if (policy.targets.length === 0) {
@@ -315,7 +329,8 @@ export async function saveKit(ctx: Context, path: string, io: OutputIo,
   }
   const files = await hostFiles(policy);
   const revision = ctx.policyRevision === 0 ? undefined : ctx.policyRevision;
-  const source = { policy: { policy, text }, archiveId: ctx.archive.id, revision, spare };
+  const source = { policy: { policy, text }, archiveId: ctx.archive.id, revision, spare,
+    mountOptions: hostOptions(mountPath) };
   const written = await writeKit(path, source, io);
   for (const key of await recordKit(ctx, written.kit, files)) {
     const warning = `this kit lacks the identity of ${key}, which an earlier kit has; keep that `
@@ -330,11 +345,24 @@ export async function saveKit(ctx: Context, path: string, io: OutputIo,
 export async function outdatedKitText(ctx: Context, mountPath: string): Promise<string | null> {
   const last = await ctx.state.get(STATE.kit);
   if (last === null) return null;
-  const text = (what: string): string => `the recovery kit is outdated, because ${what} has `
-    + `changed: run "scoutfs archive kit -p ${shellWord(mountPath)} FILE"`;
+  const remedy = `run "scoutfs archive kit -p ${shellWord(mountPath)} FILE"`;
+  const text = (what: string): string =>
+    `the recovery kit is outdated, because ${what} has changed: ${remedy}`;
   if (last.policy !== ctx.policyId) return text('the policy');
-  // Each host can have its own keys. An unreadable file is reported as a problem of its target.
+  // Each host can have its own keys and mount options.
   if (last.host !== ctx.effects.process.host) return null;
+
+  // A kit without options is sufficient as long as a recovery would choose the same ones.
+  const options = hostOptions(mountPath);
+  const lacksOptions = last.options === undefined
+    ? options?.some((option) => !SETUP_OPTIONS.includes(option)) === true
+    : options !== undefined && options.join() !== last.options.join();
+  if (lacksOptions) {
+    return `the recovery kit is outdated, because it does not have the mount options in ${FSTAB}: ${
+      remedy}`;
+  }
+
+  // An unreadable file is reported as a problem of its target.
   const digest = await hostFiles(ctx.policy)
     .then((files) => digestOf(ctx.policy, files), () => last.files);
   return digest === last.files ? null : text("a target's key or configuration file");

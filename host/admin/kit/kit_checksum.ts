@@ -13,7 +13,8 @@ import { errnoError } from '../../observe/errors.js';
 export const FORMAT = 1;
 export const TITLE = /^[>\t\f \u00a0]*scoutfs recovery kit (\d{1,9})[^\S\n]*$/m;
 const LINE_START = new RegExp(String.raw`^(?:[|#]|\[(?:policy|spare)\]|`
-  + String.raw`\[(?:identity|keys|ca|tape)(?: |$)|archive: \w|(?:created|revision): \d)`);
+  + String.raw`\[(?:identity|keys|ca|tape)(?: |$)|`
+  + String.raw`(?:archive|mount_options): \w|(?:created|revision): \d)`);
 export const IDENTITY = /AGE-SECRET-KEY-1\w+/gi;
 export const EDITED = 'edited';
 

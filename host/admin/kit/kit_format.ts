@@ -5,6 +5,7 @@
  *   archive: ID
  *   created: TIME
  *   revision: NUMBER
+ *   mount_options: LIST
  *   [policy]            also [identity PATH], [keys PATH], [ca PATH], [tape TARGET], [spare]
  *   | a line of the file
  *   # 01/21: DIGITS     the encoded copy of the lines above (encoded_copy.ts)
@@ -27,6 +28,8 @@ import type { Warn } from './kit_source.js';
 import { linesOfKit } from './kit_source.js';
 
 const SECTION = /^\[(policy|spare|(?:identity|keys|ca|tape) .+)\]$/;
+/** As in fstab. */
+const NO_OPTIONS = 'defaults';
 
 export interface KitFile {
   kind: 'identity' | 'keys' | 'ca' | 'tape';
@@ -41,6 +44,8 @@ export interface Kit extends PolicyFile {
   createdMs: number;
   /** A positive integer that orders the policies of an archive. Absent in earlier kits. */
   revision?: number | undefined;
+  /** Absent unless they were recorded. As read: use them only through `portableOptions`. */
+  mountOptions?: readonly string[] | undefined;
   files: KitFile[];
   /** Identities that are neither used nor installed: offline and former ones. */
   spare: string[];
@@ -117,6 +122,8 @@ export function encodeKit(kit: Kit): string {
     ...kit.archiveId === null ? [] : [`archive: ${kit.archiveId}`],
     `created: ${isoText(kit.createdMs)}`,
     ...kit.revision === undefined ? [] : [`revision: ${kit.revision}`],
+    ...kit.mountOptions === undefined ? []
+      : [`mount_options: ${kit.mountOptions.join() || NO_OPTIONS}`],
     ...section('policy', kit.text),
     ...kit.files.flatMap(({ kind, name, text }) => section(`${kind} ${name}`, text)),
     ...kit.spare.length === 0 ? [] : section('spare', kit.spare.join('\n')),
@@ -172,9 +179,11 @@ export function decodeKit(text: string, shown: string, warn: Warn = () => undefi
   const loose = looseIdentities.filter((key) => recipientOf(key) !== '').flatMap(identityLines);
   const known = [...spare, ...files.flatMap((each) => identityLines(each.text))];
   spare.push(...new Set(loose.filter((key) => !known.includes(key))));
+  const mountOptions =
+    fields.get('mount_options')?.split(',').filter((each) => ![NO_OPTIONS, ''].includes(each));
   return { ...file, files, spare, archiveId: fields.get('archive') ?? null,
     createdMs: parseDate(fields.get('created') ?? '')?.ms ?? 0,
-    ...revisionOf(fields.get('revision'), shown) };
+    ...revisionOf(fields.get('revision'), shown), ...mountOptions && { mountOptions } };
 }
 
 /** The identities of any type in an identity file, in upper case. */

@@ -12,7 +12,7 @@ import { compact } from './compact_text.js';
 
 /** The start of a line that has data. No line of the instructions looks so, even when wrapped. */
 export const DATA_LINE =
-  /^(?:\||\[(?:policy|spare|identity|keys|ca|tape)|(?:archive|created|revision):)/;
+  /^(?:\||\[(?:policy|spare|identity|keys|ca|tape)|(?:archive|created|revision|mount_options):)/;
 
 /** @returns the number of the first line with data in the range, or null */
 function firstDataLine(part: CompactText, fromNr: number, toNr: number): number | null {

@@ -23,7 +23,7 @@ import { advance, planFileSteps } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { removeJournal, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
-import { publish } from './publish.js';
+import { mountOptionLines, publish } from './publish.js';
 import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
@@ -105,9 +105,10 @@ function volumeText(found: Survey): string {
 
 function publishText({ s, journal: { finalSlots } }: Run): string {
   const slots = `Quorum slots: ${finalSlots.map(slotText).join(' ')}`;
+  const details = [slots, ...mountOptionLines(s)].join('\n');
   return isSingleHost(finalSlots)
-    ? `Mount ${s.dir} through /etc/fstab, and start its services\n${slots}`
-    : `Unmount the volume, so that its hosts can mount it\n${slots}`;
+    ? `Mount ${s.dir} through /etc/fstab, and start its services\n${details}`
+    : `Unmount the volume, so that its hosts can mount it\n${details}`;
 }
 
 /**

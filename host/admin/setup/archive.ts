@@ -112,7 +112,7 @@ function checkOfflineIdentity(s: Setup, stored: Stored | null, kit: Kit | null):
 export async function recordArchiveInKit({ dir, io }: Setup, path: string): Promise<void> {
   await using volume = await openMountedVolume(dir);
   await using ctx = await Context.open(effectsOf(volume, io), { mode: 'command' });
-  await saveKit(ctx, path, io);
+  await saveKit(ctx, dir, path, io);
 }
 
 /** A kit that the administrator has moved away is written again only on request. */

@@ -20,7 +20,8 @@ import { replaceFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
   from '../../mount/fstab.js';
-import { AMPLE_CAPACITY, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import { SETUP_OPTIONS } from '../../mount/portable_options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { useKeyFile } from '../cluster_key_file.js';
@@ -28,6 +29,7 @@ import { removeSetupRecord } from '../health_records.js';
 import { SHUTDOWN_UNIT, mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf }
   from '../units.js';
 import { isBlockDevice } from './device_names.js';
+import { kitOptionLines, kitOptions } from './kit_options.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';
 import { refuse } from './plan.js';
@@ -101,9 +103,10 @@ readonly string[] {
     return v.cluster === undefined ? kept : withSlot(kept, v.slotNr);
   }
   // A host that joins gets the capacity of its cluster, which may have none.
-  const capacity = s.args.flag('join') ? [] : [`capacity=${AMPLE_CAPACITY}`];
+  const portable = kitOptions(s) ??
+    SETUP_OPTIONS.filter((o) => !s.args.flag('join') || nameOf(o) !== 'capacity');
   // Without a key, every local user could connect to the server's port.
-  const defaults = [`cluster_key=${keyPathOf(s)}`, ...capacity, 'data_wait=hard', 'syncfs',
+  const defaults = [`cluster_key=${keyPathOf(s)}`, ...portable,
     '_netdev', 'nofail', 'x-systemd.mount-timeout=10min']
     .filter((o) => !given.map(nameOf).includes(nameOf(o)));
   const needs = [v.meta, v.data].filter((path) => !isBlockDevice(path))
@@ -154,11 +157,12 @@ Promise<void> {
 function fstabStep(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
   options: readonly string[]): Step {
   const line = fstabLine(v.data, s.dir, options);
+  const lines = [line, ...kitOptionLines(s, entry)].join('\n');
   if (entry !== undefined && line !== fstabLine(entry.source, s.dir, entry.options)) {
-    return { name: 'fstab', text: `Update the line in ${FSTAB}\n${line}`, isDone: false,
+    return { name: 'fstab', text: `Update the line in ${FSTAB}\n${lines}`, isDone: false,
       run: () => updateFstab(s, v, entry, options) };
   }
-  return { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
+  return { name: 'fstab', text: `Add a line to ${FSTAB}\n${lines}`, isDone: entry !== undefined,
     run: () => { addToFstab(s, line); } };
 }
 

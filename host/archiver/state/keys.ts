@@ -251,9 +251,9 @@ export const STATE = {
   }),
   kit: stateKey('arc.kit', {
     decode: object({ at: advisory(numberOf), host: tag, policy: tag, files: tag,
-      keys: advisory(list(textOf)) }),
+      options: advisory(list(textOf)), keys: advisory(list(textOf)) }),
     meaning: 'the time and `host` of the latest [recovery kit](recovery-kit.md), hashes of its '
-      + '`policy` and `files`, and the `keys` whose identities are in a kit',
+      + '`policy` and `files`, its mount `options`, and the `keys` whose identities are in a kit',
     ifLost: gone('the volume counts as having no kit; write a new one'),
   }),
   fence: stateKeys('arc.fence.ADDRESS', {

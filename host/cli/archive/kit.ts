@@ -65,8 +65,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (args.flag('install')) return install(io, readKit(path, io));
   if (path === '-' && io.json) throw new UsageError('--json cannot be used with FILE -');
   const spare = identities.flatMap((each) => readIdentities(each, io));
-  return withArchive(args, io, async (ctx) => {
-    const { changed, warnings } = await saveKit(ctx, path, io, spare);
+  return withArchive(args, io, async (ctx, volume) => {
+    const { changed, warnings } = await saveKit(ctx, volume.root.path, path, io, spare);
     if (path === '-') return 0;
     io.out(changed ? `Wrote the recovery kit ${printable(path)}. It has the archive's secret keys: `
       + 'keep it in a safe place away from this host.'
