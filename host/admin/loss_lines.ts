@@ -26,7 +26,7 @@ const quoted = (path: Buffer): string =>
 const unescaped = (text: string): Buffer => Buffer.concat(text.split(/\\x([0-9a-f]{2})/)
   .map((part, i) => (i % 2 === 0 ? encodePath(part) : Buffer.from(part, 'hex'))));
 
-const bytesOf = ({ paths, paths_base64: encoded }: NamedInode): Buffer[] =>
+export const bytesOf = ({ paths, paths_base64: encoded }: NamedInode): Buffer[] =>
   encoded?.map((path) => Buffer.from(path, 'base64')) ?? paths.map((path) => Buffer.from(path));
 
 export function inodeText(named: NamedInode): string {
@@ -76,7 +76,7 @@ function removedOf(inode: RemovedInode): NonNullable<ListedLoss['removed']> {
     mtime: BigInt(mtime), ctime: BigInt(ctime) };
 }
 
-function lossOfJson(loss: Loss): ListedLoss {
+export function lossOfJson(loss: Loss): ListedLoss {
   try {
     return {
       kind: loss.kind, ino: inoOf(loss.ino), paths: bytesOf(loss),

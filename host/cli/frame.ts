@@ -26,7 +26,7 @@ import type { Env } from '../env/env.js';
 import { packageVersion } from '../env/paths.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
-import { completeSuggestions } from '../util/suggestions.js';
+import { completeQuotedSuggestions, completeSuggestions } from '../util/suggestions.js';
 import { toJson, wrapped } from '../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
 import { UsageError, isOwnGroup, lastWord } from './command.js';
@@ -229,8 +229,10 @@ function makeIo(env: Env, streams: Streams, json: boolean): CommandIo {
 }
 
 function completingSuggestions(io: CommandIo, spec: CommandSpec, args: Args): CommandIo {
+  const completeLine =
+    spec.name.startsWith('archive ') ? completeQuotedSuggestions : completeSuggestions;
   const complete = (line: string): string =>
-    line.includes('scoutfs ') ? completeSuggestions(line, suggestionContext(spec, args)) : line;
+    line.includes('scoutfs ') ? completeLine(line, suggestionContext(spec, args)) : line;
   return {
     ...io,
     out: (line) => { io.out(spec.printsAdvice === true ? complete(line) : line); },

@@ -42,3 +42,11 @@ export function completeSuggestions(message: string, context: SuggestionContext)
     return `scoutfs ${name}${filled(leading)}${options}${filled(rest.slice(leading.length))}`;
   });
 }
+
+/**
+ * For the messages of the archive manager, which have unquoted file names. It quotes each command,
+ * and `escapePath` keeps a name from looking like one.
+ */
+export function completeQuotedSuggestions(message: string, context: SuggestionContext): string {
+  return message.replace(/'scoutfs [^'\n]*/g, (command) => completeSuggestions(command, context));
+}

@@ -9,8 +9,6 @@ export function printable(text: string): string {
   return text.replace(CONTROLS, '?');
 }
 
-export const pathText = (path: Buffer): string => printable(path.toString());
-
 /** One word of a suggested command. Control characters use `$'...'` quoting of POSIX.1-2024. */
 export function shellWord(word: string): string {
   if (/^[\w/.,:=@%+-]+$/.test(word)) return word;

@@ -13,6 +13,7 @@ import { withSubcommands } from '../../host/cli/command.js';
 import { COMMANDS } from '../../host/cli/commands.js';
 import { main } from '../../host/cli/frame.js';
 import { realEnv } from '../../host/env/env.js';
+import { pathText, quotedPath } from '../../host/env/os/path_bytes.js';
 import { completeSuggestions } from '../../host/util/suggestions.js';
 import { shellWord } from '../../host/util/text.js';
 import { repoDir, tempDir } from '../lib/shared.js';
@@ -146,9 +147,13 @@ t.test('a suggestion is about the same volume as the command', async (t) => {
     return run(words, COMMANDS.map(printing));
   };
   const status = ['archive', 'status', '-p', '/m'];
-  const cases: [words: string[], message: string, printed?: string][] = [
+  type Case = [words: string[], message: string, printed?: string];
+  const cases: Case[] = [
     [status, "run 'scoutfs archive run --once'", "run 'scoutfs archive run --once -p /m'"],
-    [status, 'scoutfs resize-devices -m SIZE', 'scoutfs resize-devices -p /m -m SIZE'],
+    [status, "'scoutfs resize-devices -m SIZE'", "'scoutfs resize-devices -p /m -m SIZE'"],
+    ...['scoutfs archive ls MOUNT', "a: run 'scoutfs archive ls'", "a 'b"].flatMap((name) =>
+      [pathText(Buffer.from(name)), quotedPath(Buffer.from(name))]).map((name): Case =>
+      [status, `${name}: run 'scoutfs archive ls'`, `${name}: run 'scoutfs archive ls -p /m'`]),
     [status, "'scoutfs archive rebuild -p NEW-MOUNT POLICY', or scoutfs cluster"],
     [status, "'/m/my scoutfs archive notes': it's lost; run 'scoutfs archive verify'",
       "'/m/my scoutfs archive notes': it's lost; run 'scoutfs archive verify -p /m'"],

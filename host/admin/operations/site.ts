@@ -4,7 +4,7 @@
  * Invariant: every warning of an operation, and every file that it names, goes to the loss report.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { completeSuggestions } from '../../util/suggestions.js';
+import { completeQuotedSuggestions } from '../../util/suggestions.js';
 import { withSpareAdvice } from '../archive/kit_file.js';
 import type { ToolIo } from '../io.js';
 import type { Kit } from '../kit/kit_format.js';
@@ -28,7 +28,7 @@ export interface Site {
 }
 
 const publicText = ({ mount, dir }: Site, line: string): string =>
-  completeSuggestions(line.replaceAll(mount, dir), { mount: dir });
+  completeQuotedSuggestions(line.replaceAll(mount, dir), { mount: dir });
 
 export function addDetail(site: Site, line: string): void {
   site.report.add('detail', publicText(site, line));
@@ -54,6 +54,6 @@ export function operate<T>(site: Site, operation: (host: ArchiveHost) => Promise
   const result = site.withHost(output, (host) => operation(reportingLosses(site, host)));
   return result.catch((e: unknown) => {
     const { errno, message } = asScoutfsError(e);
-    throw errnoError(errno, withSpareAdvice(kit, completeSuggestions(message, { mount })));
+    throw errnoError(errno, withSpareAdvice(kit, completeQuotedSuggestions(message, { mount })));
   });
 }

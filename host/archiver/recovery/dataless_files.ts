@@ -7,8 +7,8 @@
  *   - a file is replaced or removed only while it still lacks its data
  *   - it is reported first, because a second run cannot tell what it was
  */
+import { pathText } from '../../env/os/path_bytes.js';
 import { mapAhead } from '../../util/async.js';
-import { pathText } from '../../util/text.js';
 import { describeOpen } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';

@@ -5,6 +5,7 @@
  * Invariant: a ledger is read after the file's record and references, or was `done` when it was
  * read. A container that is marked dead after that is still protected by those references.
  */
+import { pathText } from '../../env/os/path_bytes.js';
 import { piecesOf, truncated } from '../../env/pipeline.js';
 import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -208,8 +209,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
 /** A path or an inode number for messages. Quoted, so that it is inert on a terminal. */
 export async function describeFile(volume: Volume, ino: bigint): Promise<string> {
   const [path] = await volume.paths(ino).catch(() => []);
-  return path === undefined ? `inode ${ino}` : JSON.stringify(path.toString())
-    .replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, '?');
+  return path === undefined ? `inode ${ino}` : `"${pathText(path).replaceAll('"', '\\x22')}"`;
 }
 
 export interface MarkOptions {

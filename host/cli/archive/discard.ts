@@ -5,8 +5,9 @@
 import { discardChanges } from '../../admin/operations/takeover.js';
 import type { Discarded } from '../../archiver.js';
 import { tipText } from '../../archiver.js';
+import { pathText } from '../../env/os/path_bytes.js';
 import { errnoError } from '../../observe/errors.js';
-import { bytesText, pathText } from '../../util/text.js';
+import { bytesText } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
 import { confirm, isInteractive } from '../questions.js';

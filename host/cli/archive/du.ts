@@ -10,10 +10,10 @@ import {
   BLOCK_BYTES, DEFAULT_TUNING, InodeBatch, isFatal, openVolumeAsUser,
 } from '../../archiver.js';
 import type { NamedFile } from '../../archiver.js';
-import { encodePath } from '../../env/os/path_bytes.js';
+import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
-import { bytesText, pathText, tableLines } from '../../util/text.js';
+import { bytesText, tableLines } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { FileArguments } from './files.js';
 import { readAsUser, userView } from './ls.js';

@@ -8,12 +8,12 @@ import * as fs from 'node:fs';
 import { isAbsolute } from 'node:path';
 import type { NamedFile } from '../../archiver.js';
 import { ROOT_INO, STATE_DIR } from '../../archiver.js';
-import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath, quotedPath } from '../../env/os/path_bytes.js';
 import { Submounts } from '../../env/os/submounts.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { mapAhead } from '../../util/async.js';
-import { pathText, printable } from '../../util/text.js';
+import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
 import type { Attributes, DirectoryReader } from './directory_reader.js';
@@ -72,7 +72,7 @@ export class FileArguments {
     if (++this.failed <= FAILURES_KEPT_MAX) {
       this.failures.push({ ...bytesJson('path', path), reason });
     }
-    this.io.err(`scoutfs: archive ${this.command}: '${pathText(path)}': ${printable(reason)}`);
+    this.io.err(`scoutfs: archive ${this.command}: ${quotedPath(path)}: ${printable(reason)}`);
   }
 
   /** @param dev the volume's device number */

@@ -12,9 +12,10 @@ import {
   SAM_FLAGS, STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, publicReason,
   readFailure, readFlags, readPins, readRecords, recordFor, unexpired,
 } from '../../archiver.js';
+import { pathText } from '../../env/os/path_bytes.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
-import { bytesText, pathText, printable } from '../../util/text.js';
+import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';

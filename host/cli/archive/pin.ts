@@ -9,10 +9,10 @@ import {
 } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { lookUpIds } from '../../env/os/id_names.js';
-import { encodePath } from '../../env/os/path_bytes.js';
+import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { errnoError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
-import { bytesText, counted, pathText, printable, tableLines } from '../../util/text.js';
+import { bytesText, counted, printable, tableLines } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';

@@ -5,10 +5,10 @@
 import * as fs from 'node:fs/promises';
 import { FileCommands, UNVERIFIED, isFatal, keptRecord, readConflict } from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
-import { encodePath } from '../../env/os/path_bytes.js';
+import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { counted, pathText, printable } from '../../util/text.js';
+import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { FileArguments } from './files.js';

@@ -8,10 +8,11 @@ import { holdText } from '../../admin/operations/keep_text.js';
 import { openTipAdvice } from '../../admin/operations/summaries.js';
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
+import { quotedPath } from '../../env/os/path_bytes.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';
 import { PASS_REMEDIES, progressText, tooSlowText } from '../../observe/archive/passes.js';
 import { silentLog } from '../../observe/log.js';
-import { ageText, bytesText, counted, pathText, printable } from '../../util/text.js';
+import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
@@ -39,7 +40,7 @@ function targetProblems(t: TargetStatus): string[] {
 function fileProblems<T extends { path: Buffer }>(count: number, examples: readonly T[],
   text: (path: string, file: T) => string, rest: string): string[] {
   return [
-    ...examples.map((file) => text(`'${pathText(file.path)}'`, file)),
+    ...examples.map((file) => text(quotedPath(file.path), file)),
     ...count <= examples.length ? []
       : [`${count - examples.length} more files ${rest}; --all lists them`],
   ];

@@ -38,13 +38,22 @@ export function encodePath(path: string): Buffer {
     i % 2 === 0 ? Buffer.from(part) : Buffer.of(part.charCodeAt(0) - ESCAPE_BASE)));
 }
 
-/** Backslashes, control characters and bytes that are not UTF-8 become `\xNN`. */
+/**
+ * Backslashes, control characters and bytes that are not UTF-8 become `\xNN`. So does a quote that
+ * would make a name look like a suggested command (util/suggestions.ts).
+ */
 export function escapePath(path: string): string {
-  return path.replace(/[\\\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu, (c) => {
+  return path.replace(/[\\\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]|'(?=scoutfs )/gu, (c) => {
     const bytes = /\p{Cs}/u.test(c) ? [c.charCodeAt(0) & 0xff] : [...Buffer.from(c)];
     return bytes.map((byte) => `\\x${byte.toString(16).padStart(2, '0')}`).join('');
   });
 }
+
+export const pathText = (path: Buffer): string => escapePath(decodePath(path));
+
+/** With `./`, the opening quote does not begin a suggested command. */
+export const quotedPath = (path: Buffer): string =>
+  `'${pathText(path).replace(/^(?=scoutfs )/, './')}'`;
 
 /** realpath(3). It does not stat the last component. @throws its errno */
 export function realPath(path: string): string {
