@@ -11,8 +11,9 @@
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
+import { InoBitmap } from '../../archiver.js';
 import { syncPath } from '../../env/os/whole_file.js';
-import { printable } from '../../util/text.js';
+import { counted, printable } from '../../util/text.js';
 import type { ToolIo } from '../io.js';
 
 /** Beyond this, a line can appear twice. */
@@ -21,9 +22,15 @@ const PRINTED_LINES_MAX = 50;
 
 type Kind = 'note' | 'detail' | 'loss' | 'failure';
 
+export function exemptNote(count: number): string {
+  return `The policy gives up the data of ${counted(count, 'file')} whose rule makes no copies.`;
+}
+
 export class LossReport {
   hasLosses = false;
   hasFailures = false;
+  /** The files that are lost because their rule makes no copies. They get one note. */
+  exempt = new InoBitmap();
   private readonly remembered = new Set<string>();
   private printedLines = 0;
 

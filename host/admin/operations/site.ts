@@ -43,6 +43,15 @@ function reportingLosses(site: Site, host: ArchiveHost): ArchiveHost {
   return { ...host, recoveryEffects: (kit) => ({ ...host.recoveryEffects(kit), loss }) };
 }
 
+/** The same site, whose operations count the exempt files instead of reporting each. */
+export function countingExempt(site: Site): Site {
+  const onExempt = (ino: number): void => { site.report.exempt.add(ino); };
+  const withHost: Site['withHost'] = (output, use) => site.withHost(output, (host) =>
+    use({ ...host, recoveryEffects: (kit) => ({ ...host.recoveryEffects(kit), onExempt }) }));
+
+  return { ...site, withHost };
+}
+
 /** Runs an operation, and reports its messages. */
 export function operate<T>(site: Site, operation: (host: ArchiveHost) => Promise<T>): Promise<T> {
   const { kit, mount, report } = site;

@@ -5,7 +5,7 @@
  *
  * Invariants
  *   - a file is replaced or removed only while it still lacks its data
- *   - it is reported first, because a second run cannot tell what it was
+ *   - unless it is exempt, it is reported first, because a second run cannot tell what it was
  */
 import { pathText } from '../../env/os/path_bytes.js';
 import { mapAhead } from '../../util/async.js';
@@ -13,6 +13,7 @@ import { describeOpen } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { decodeLine, encodeLine } from '../catalogue/line.js';
+import { recordsOf } from '../catalogue/records.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import { decodeNames, encodeNames } from '../restore/item_text.js';
 import { reasonOf, reportOf } from '../restore/report.js';
@@ -138,16 +139,22 @@ export class DatalessFiles implements AsyncDisposable {
   /**
    * Removes the files without any archived version.
    * @param lost those whose data nothing else can have
-   * @returns the number of files
+   * @returns the number of files, without the exempt ones
    */
   async removeUnarchived(lost: InoBitmap, listener: LossListener): Promise<number> {
+    const { recovery } = this.tree;
     const reported = new InoBitmap();
-    for await (const { own: { ino }, paths } of this.all()) {
+    for await (const { own, own: { ino }, paths } of this.all()) {
       if (!this.unarchived.has(ino) || !lost.has(ino)) continue;
       if (await withOpen(this.volume, BigInt(ino), lacksData) !== true) continue;
 
+      if (recordsOf(own).length === 0 && recovery.exempt?.take(ino, own, paths) === true) {
+        await this.remove(BigInt(ino));
+        continue;
+      }
+
       await listener.onLoss(BigInt(ino), REMOVED);
-      for (const path of paths.slice(1)) this.tree.recovery.loss(`${pathText(path)}: ${REMOVED}`);
+      for (const path of paths.slice(1)) recovery.loss(`${pathText(path)}: ${REMOVED}`);
       reported.add(ino);
     }
     if (reported.size > 0) listener.syncLosses?.();

@@ -110,17 +110,18 @@ interface SelectOptions {
   substitutes: Substitutes;
 }
 
-function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedLoss): string {
+function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedLoss,
+  isExempt: boolean): string {
   return JSON.stringify([kind, ino, encodeNames(paths), newPath?.toString('hex'), inodeRanges,
-    removed?.crtime.toString()]);
+    removed?.crtime.toString(), isExempt]);
 }
 
-type DecodedLoss = ListedLoss & { crtime: string | null };
+type DecodedLoss = ListedLoss & { crtime: string | null; isExempt: boolean };
 
 function decodeLoss(text: string): DecodedLoss {
-  const [kind, ino, paths, newPath, inodeRanges, crtime] = JSON.parse(text) as
-    [string, number, string, string | null, ListedLoss['inodeRanges'], string | null];
-  return { kind, ino, paths: decodeNames(paths), inodeRanges, crtime,
+  const [kind, ino, paths, newPath, inodeRanges, crtime, isExempt] = JSON.parse(text) as
+    [string, number, string, string | null, ListedLoss['inodeRanges'], string | null, boolean];
+  return { kind, ino, paths: decodeNames(paths), inodeRanges, crtime, isExempt,
     newPath: newPath === null ? null : Buffer.from(newPath, 'hex') };
 }
 
@@ -152,7 +153,7 @@ export async function sortLosses(recovery: Recovery,
   const [inos, table] = [new InoBitmap(), recovery.newTable()];
   for await (const loss of losses) {
     inos.add(loss.ino);
-    await addByInode(table, loss.ino, encodeLoss(loss));
+    await addByInode(table, loss.ino, encodeLoss(loss, recovery.exempt?.takeLoss(loss) === true));
     recovery.progress.count('losses read', table.count);
   }
   return { inos, table };
@@ -226,6 +227,8 @@ class Selector implements AsyncDisposable {
     const archived = await inodes.pathsOf(inode);
     const newPath = losses.find((loss) => loss.newPath !== null)?.newPath ?? null;
     if ([...reported, ...archived].some(isState)) return;
+    if (archived.length === 0 && losses.some(({ isExempt }) => isExempt)) return;
+
     if (kinds.has('possibly-deleted') && archived.length === 0) {
       result.left.push(ino);
     } else if (kinds.has('removed') || kinds.has('possibly-deleted')
