@@ -3,33 +3,14 @@
 # the guest's loopback interface. Prints a line that starts with "ok" for each step.
 #
 #   nfs_guest.sh SCOUTFS-PROGRAM EXPORT-OPTIONS
-set -eE
-trap 'echo "failed in line $LINENO: $BASH_COMMAND"; dmesg | tail -5' ERR
-grep -q 'User Mode Linux' /proc/cpuinfo
+. "$(dirname "$0")/nfs_server.sh"
 program=$1 options=$2
 s() { node "$program" "$@"; }
-VERSIONS='3 4.2'
-
-mkdir -p /tmp/root/lib /tmp/srv/{a,b} /tmp/nfs{3,4.2} /run/rpcbind
-ln -s "${UML:-}/usr/lib/uml/modules" /tmp/root/lib/modules
-modprobe -d /tmp/root -a nfsd nfsv3 nfsv4
-mount -t tmpfs none /var/lib/nfs
-mkdir /var/lib/nfs/{sm,sm.bak,v4recovery}; touch /var/lib/nfs/{etab,rmtab}
-mount -t nfsd none /proc/fs/nfsd
-rpcbind; rpc.statd --no-notify; rpc.mountd
 
 cd /tmp
 truncate -s 20G meta data
 s mkfs -A -Q 0,127.0.0.1,19900 meta data >/dev/null
 mount_a() { s mount -o metadev_path=meta,quorum_slot_nr=0,locks=local data srv/a; }
-
-# The guest's root file system cannot be exported, so NFSv4 gets a root of its own.
-serve() {
-  exportfs -o ro,no_subtree_check,fsid=0 127.0.0.1:/tmp/srv
-  exportfs -o "$2" "127.0.0.1:/tmp/srv/$1"
-  rpc.nfsd --grace-time 10 --lease-time 10 8
-}
-stop() { rpc.nfsd 0; exportfs -ua; exportfs -f; }
 
 # Reads from the server through the open descriptors. The file has been renamed, so only its handle
 # can work.
@@ -59,8 +40,7 @@ offline() {
 mount_a; chmod 777 srv/a
 echo "Linux $(uname -r), root $(findmnt -no FSROOT srv/a)"
 serve a "$options"
-mount -t nfs -o vers=3,tcp,timeo=20 127.0.0.1:/tmp/srv/a nfs3
-mount -t nfs -o vers=4.2,timeo=20 127.0.0.1:/a nfs4.2
+mount_clients
 head -c 3000000 /dev/urandom > original
 for v in $VERSIONS; do
   cp original "nfs$v/big$v"; cmp original "srv/a/big$v"; echo "ok v$v write"

@@ -34,7 +34,7 @@ function sambaConfig(dir: string, share: string): string {
       recipe('ini').replace('/mnt/archive', share)}`;
 }
 
-t.setTimeout(2 * NFS_LIMIT_SECS * 1000);
+t.setTimeout(3 * NFS_LIMIT_SECS * 1000);
 
 t.test('Samba', {
   skip: skipUnlessNightly() || skipWithoutNetns() || skipWithout('smbd') ||
@@ -121,15 +121,21 @@ t.test('Samba', {
   t.strictSame(fs.readdirSync(other.p('d')), []);
 });
 
-t.test('the kernel\'s NFS server', {
-  skip: skipUnlessNightly() || skipWithout('linux.uml') || skipWithout('exportfs'),
-}, async (t) => {
+const skipNfs = skipUnlessNightly() || skipWithout('linux.uml') || skipWithout('exportfs');
+
+/** @returns the output of a script of test/lib, which gets the manual's export options */
+async function runNfsGuest(script: string): Promise<string> {
   const options = /\((.*)\)/.exec(recipe('exports'))?.[1] ?? '';
   const { stdout } = await run('scripts/in-older-kernel',
-    [`UML='${process.env['UML'] ?? ''}' test/lib/nfs_guest.sh '${programPath('scoutfs')}' '${
+    [`UML='${process.env['UML'] ?? ''}' test/lib/${script} '${programPath('scoutfs')}' '${
       options}' 2>&1`],
     { cwd: repoDir, env: { ...process.env, NODE_OPTIONS: '', LIMIT: String(NFS_LIMIT_SECS) } })
     .catch((e: unknown) => e as { stdout: string });
+  return stdout;
+}
+
+t.test('the kernel\'s NFS server', { skip: skipNfs }, async (t) => {
+  const stdout = await runNfsGuest('nfs_guest.sh');
   t.match(stdout, /^Linux (6\.1\.\S*, root \/|(?!6\.1\.)\S+, root \/volume)\r?$/m);
   const versions = ['v3', 'v4.2'];
   t.strictSame(stdout.match(/(?<=^ok )[^\r\n]*/gm), [
@@ -138,4 +144,13 @@ t.test('the kernel\'s NFS server', {
       .flatMap((step) => versions.map((v) => `${v} ${step}`)),
     'v3 fails with another fsid',
   ], 'all steps succeed', { stdout });
+});
+
+t.test('files that NFS clients have open during a recovery', { skip: skipNfs }, async (t) => {
+  const stdout = await runNfsGuest('nfs_recovery_guest.sh');
+  t.strictSame(stdout.match(/(?<=^result )[^\r\n]*/gm), [
+    'rollback: 8 same, 8 stale, 0 other',
+    'rebuild: 0 same, 16 stale, 0 other',
+    'dump: 8 same, 8 stale, 0 other',
+  ], 'each is the same file or ESTALE', { stdout });
 });
