@@ -3,7 +3,7 @@
  * requests the stage of pinned files that are offline, and enforces the limits after files have
  * grown or the policy has changed: files that have grown lose their pin first, then the newest.
  * New files in pinned directories get the room that is left. The limit of root's pins on files that
- * users can grow is `release.high`.
+ * users can grow is `release.high`, and so is the limit up to which it stages root's pins.
  *
  * Invariants
  *   - enforcement takes no lock, so a user's requests cannot prevent it
@@ -29,6 +29,7 @@ import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
 import type { PinAmount } from './pin_inheritance.js';
 import { Inheritance } from './pin_inheritance.js';
+import { spareBytesOf } from './request_room.js';
 
 const hasGrown = ({ bytes, pin }: PinnedFile): boolean => bytes > pin.bytes;
 const growthOf = ({ bytes, pin }: PinnedFile): number => bytes - pin.bytes;
@@ -66,9 +67,17 @@ class Review {
     const [before, amount] = [await loadUsage(ctx, 0), { files: 0, bytes: 0 }];
     const directories: bigint[] = [];
     let grown: PinnedFile[] = [];
+    // A recovered volume can have a smaller data device, which its pins must not fill.
+    const device = { ...await ctx.volume.space(), high: ctx.policy.release.high };
+    let roomBytes = device.totalBytes - spareBytesOf(device) - bytesOf([...this.kept.values()]);
+    const takeRoom = ({ bytes, isOffline }: PinnedFile): boolean => {
+      const fits = !isOffline || bytes <= roomBytes;
+      if (fits) roomBytes -= bytes;
+      return fits;
+    };
     for await (const batch of inBatches(pinnedFiles(ctx, 0, ctx.stop), ctx.tuning.batchFiles)) {
       const kept = await this.removeEnded(batch);
-      await this.stage(kept);
+      await this.stage(kept.filter(takeRoom));
       amount.files += kept.length;
       amount.bytes += bytesOf(kept);
       directories.push(...directoriesOf(kept));

@@ -13,7 +13,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { isQuotaXattr } from '../state/charge_names.js';
 import { isManagerXattr, parseRecordName } from '../state/record.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
-import { linksOf } from '../volume/inode_snapshot.js';
+import { InodeSnapshot, linksOf } from '../volume/inode_snapshot.js';
 import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import type { Hole, InodeLine, Xattr } from './line.js';
@@ -111,17 +111,20 @@ Promise<Omit<Description, 'line'> | null> {
   const [ino, { posix }] = [Number(file.ino), file];
   const stat = posix.type === 'file' || posix.type === 'directory' ? await file.stat() : null;
   const data = posix.type === 'file' ? stat : null;
+  // The listing ioctl needs an open file, so only a batch call shows those of other inodes.
+  const listsHidden = stat === null && file instanceof InodeSnapshot;
   const inode: InodeLine = {
     ino, mode: posix.mode, uid: posix.uid, gid: posix.gid, rdev: posix.rdev,
     atime: posix.atimeNs, mtime: posix.mtimeNs, ctime: posix.ctimeNs, crtime: stat?.crtimeNs ?? 0n,
     size: BigInt(data?.size ?? 0), version: data?.dataVersion ?? 0n, dataSeq: data?.dataSeq ?? 0n,
     project: stat?.projectId ?? 0n, retention: data?.retention ?? false,
     holes: data === null || omitsHoles ? [] : await holesOf(file, data),
-    ...await xattrsOf(file, stat !== null),
+    ...await xattrsOf(file, stat !== null || listsHidden),
     target: posix.type === 'symlink' ? await file.readlink() : NO_TARGET,
     links: (await linksOf(volume, file)).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;
+  if (listsHidden) inode.listsHidden = true;
   if (data !== null && data.offlineBlocks > 0 && recordsOf(inode).length === 0) {
     inode.unrecorded = true;
   }

@@ -62,6 +62,8 @@ export interface InodeLine {
   incomplete?: true;
   /** It has offline data and no record of that, which an earlier line may have. */
   unrecorded?: true;
+  /** Of a symlink or special file: its hidden xattrs could be listed, so `xattrs` has them. */
+  listsHidden?: true;
 }
 
 export interface Tombstone {
@@ -95,7 +97,7 @@ export function encodeLine(line: InodeLine | Tombstone): string {
     crtime: unlessZero(line.crtime), version: unlessZero(line.version),
     data_seq: unlessZero(line.dataSeq), project: unlessZero(line.project),
     retention: line.retention ? true : undefined,
-    incomplete: line.incomplete, unrecorded: line.unrecorded,
+    incomplete: line.incomplete, unrecorded: line.unrecorded, lists_hidden: line.listsHidden,
     target: line.target.length === 0 ? undefined : encodeBytes(line.target),
     holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
     xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
@@ -166,6 +168,7 @@ export function decodeLine(text: string): InodeLine | Tombstone {
     project: u64('project'), retention: json['retention'] === true,
     ...json['incomplete'] === true ? { incomplete: true } : {},
     ...json['unrecorded'] === true ? { unrecorded: true } : {},
+    ...json['lists_hidden'] === true ? { listsHidden: true } : {},
     links: pairs(json['links'], 'links', (dir, name) => ({
       dir: integer(dir, 'links', 1, Number.MAX_SAFE_INTEGER), name: bytes(name, 'links'),
     })),

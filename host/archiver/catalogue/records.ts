@@ -3,14 +3,22 @@
  */
 import type { FileRecord, RecordId } from '../state/record.js';
 import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../state/record.js';
+import { typeOf } from '../volume/file_type.js';
 import type { InodeLine } from './line.js';
 
 export const ACCESS_ACL = 'system.posix_acl_access';
 const ALL_MAY_ENTER = 0o111;
+const HIDDEN = /^scoutfs\.((srch|totl|indx)\.)*hide\./;
 
 /** By names with one character per byte. */
 export function xattrMap({ xattrs }: Pick<InodeLine, 'xattrs'>): Map<string, Buffer> {
   return new Map(xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
+}
+
+/** Whether the line would have an xattr of this name if its inode had one. */
+export function couldRecord(inode: InodeLine, name: string): boolean {
+  return inode.listsHidden === true || !HIDDEN.test(name) ||
+    typeOf(inode) === 'file' || typeOf(inode) === 'directory';
 }
 
 /** Whether some user may be unable to enter a directory. */

@@ -19,7 +19,7 @@ import type { Usage } from '../quota/user_usage.js';
 import { NO_USAGE, loadUsage, saveUsage, sumOf, usageUids, withUsageLock }
   from '../quota/user_usage.js';
 import { BUSY_TEXT, despiteLease, isBusy } from '../state/busy.js';
-import { PIN_REVOKED, readPin, readPins, removePins, unexpired, writePin }
+import { PIN_REVOKED, endOfEntries, readPin, readPins, removePins, unexpired, writePin }
   from '../state/file_pins.js';
 import { addRequest } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
@@ -208,10 +208,7 @@ export class UserFiles {
   /** The command names the existing entries itself. A renewal keeps the keeper's position. */
   private async firstNewEntry(dir: Inode): Promise<bigint> {
     const old = await readPin(dir, this.uid);
-    if (old?.next !== undefined) return old.next;
-    let next = 0n;
-    for await ({ next } of dir.entries()) this.stop.check();
-    return next;
+    return old?.next ?? await endOfEntries(dir, () => { this.stop.check(); });
   }
 
   private async each(inos: Iterable<bigint>, allows: (file: Inode) => boolean | Promise<boolean>,

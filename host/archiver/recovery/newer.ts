@@ -17,7 +17,7 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import { currentRecord, hasData } from '../catalogue/records.js';
+import { couldRecord, currentRecord, hasData } from '../catalogue/records.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
@@ -28,6 +28,7 @@ import type { Item, Step, Steps } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
 import { hasUnfinishedMode, splitPath } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
+import { isPinName, withNext } from '../state/file_pins.js';
 import { containerTimeMs } from '../state/ledger.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -73,19 +74,20 @@ function wasCopiedBy(line: InodeLine, timeMs: number): boolean {
   return id !== undefined && containerTimeMs(id) <= timeMs;
 }
 
-/** What chmod, chown and setxattr change, by name. */
-function attributesOf(line: InodeLine): Map<string, string> {
+/** What chmod, chown and setxattr change, by name, as far as the other line can show it too. */
+function attributesOf(line: InodeLine, other: InodeLine): Map<string, string> {
   const own = (['mode', 'uid', 'gid', 'project', 'retention'] as const)
     .map((key) => [key, String(line[key])] as const);
-  const xattrs = [...restoredXattrs(line, true)]
-    .map(([name, value]) => [`xattr ${name}`, value.toString('latin1')] as const);
+  const xattrs = [...restoredXattrs(line, 'recovery')].filter(([name]) => couldRecord(other, name))
+    .map(([name, value]) => [`xattr ${name}`,
+      (isPinName(name) ? withNext(value, undefined) : value).toString('latin1')] as const);
   return new Map([...own, ...xattrs]);
 }
 
 /** The names of the attributes that differ. */
 function changedAttributes(a: InodeLine, b: InodeLine): string[] {
-  const ours = attributesOf(a);
-  const theirs = attributesOf(b);
+  const ours = attributesOf(a, b);
+  const theirs = attributesOf(b, a);
   return [...new Set([...ours.keys(), ...theirs.keys()])]
     .filter((name) => ours.get(name) !== theirs.get(name));
 }

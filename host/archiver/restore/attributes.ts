@@ -12,7 +12,7 @@ import { timestampOf } from '../../api/file.js';
 import { publicError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { xattrMap } from '../catalogue/records.js';
-import { isManagerXattr } from '../state/record.js';
+import { isCopiedByRecovery, isManagerXattr } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
 import type { TreeFile, TreeStat } from './tree.js';
@@ -21,6 +21,17 @@ const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 const SET_ID_BITS = 0o6000;
 /** The system sets the other xattrs by itself, for example the labels of SELinux. */
 const REMOVABLE = /^(user\.|trusted\.|scoutfs\.|system\.posix_acl_|security\.capability$)/;
+
+/**
+ * Which xattrs a destination gets. Only a `recovery` gets pins and stage requests: a restored copy
+ * would add them without a check of the limits.
+ */
+export type XattrScope = 'portable' | 'scoutfs' | 'recovery';
+
+function isInScope(name: string, scope: XattrScope): boolean {
+  if (scope === 'portable') return !name.startsWith('scoutfs.');
+  return !isManagerXattr(name) || (scope === 'recovery' && isCopiedByRecovery(name));
+}
 
 /** Runs one step and reports its failure. @returns whether it succeeded */
 export type Attempt = (what: string, step: Promise<unknown>) => Promise<boolean>;
@@ -37,41 +48,40 @@ export async function removeAcls(file: TreeFile): Promise<void> {
 }
 
 /** The xattrs of a line that a destination gets, by names with one character per byte. */
-export function restoredXattrs(inode: InodeLine, isScoutfs: boolean): Map<string, Buffer> {
-  return new Map([...xattrMap(inode)].filter(([name]) =>
-    !isManagerXattr(name) && (isScoutfs || !name.startsWith('scoutfs.'))));
+export function restoredXattrs(inode: InodeLine, scope: XattrScope): Map<string, Buffer> {
+  return new Map([...xattrMap(inode)].filter(([name]) => isInScope(name, scope)));
 }
 
 /** The xattrs that an inode has got since its line. */
-export async function extraXattrs(file: TreeFile, inode: InodeLine, isScoutfs: boolean):
+export async function extraXattrs(file: TreeFile, inode: InodeLine, scope: XattrScope):
 Promise<Buffer[]> {
   if (inode.incomplete === true) return [];
   const names = await unless(file.listXattrs(), 'EOPNOTSUPP', 'E2BIG') ?? [];
-  if (isScoutfs && file.mode !== 'path') {
+  if (scope !== 'portable' && (file.mode !== 'path' || inode.listsHidden === true)) {
     for await (const name of file.hiddenXattrs()) names.push(name);
   }
   const wanted = xattrMap(inode);
   return names.filter((name) => {
     const text = name.toString('latin1');
-    return REMOVABLE.test(text) && !isManagerXattr(text) && !wanted.has(text);
+    return REMOVABLE.test(text) && isInScope(text, scope) && !wanted.has(text);
   });
 }
 
 /** Whether an inode has the attributes of a line, apart from atime, ctime and crtime. */
 export async function hasAttributes(file: TreeFile, stat: TreeStat, inode: InodeLine,
-  isScoutfs: boolean): Promise<boolean> {
+  scope: XattrScope): Promise<boolean> {
   if (Number(stat.uid) !== inode.uid || Number(stat.gid) !== inode.gid ||
     stat.mtimeNs !== inode.mtime ||
     (typeOf(inode) !== 'symlink' && Number(stat.mode) !== inode.mode)) return false;
-  if (isScoutfs && file.mode !== 'path') {
+  if (scope !== 'portable' && file.mode !== 'path') {
     const { projectId = 0n, retention = false } = await file.attributes();
     if (projectId !== inode.project || (inode.retention && !retention)) return false;
   }
-  for (const [name, value] of restoredXattrs(inode, isScoutfs)) {
+  for (const [name, value] of restoredXattrs(inode, scope)) {
     const own = await unless(file.getXattr(Buffer.from(name, 'latin1')), 'EOPNOTSUPP');
     if (own?.equals(value) !== true) return false;
   }
-  return (await extraXattrs(file, inode, isScoutfs)).length === 0;
+  return (await extraXattrs(file, inode, scope)).length === 0;
 }
 
 /** exFAT and mounted buckets accept chown and chmod, and keep the values of their mount options. */
@@ -85,7 +95,7 @@ Promise<void> {
  * Owner, atime, mtime, xattrs and mode. The mode comes last: it marks a directory as finished.
  * @param readsBack whether to check that the owner and the permissions were stored
  */
-export async function setPosixAttributes(file: TreeFile, inode: InodeLine, isScoutfs: boolean,
+export async function setPosixAttributes(file: TreeFile, inode: InodeLine, scope: XattrScope,
   attempt: Attempt, readsBack = false): Promise<void> {
   const checked = (change: Promise<void>, isKept: (stat: TreeStat) => boolean): Promise<void> =>
     (readsBack ? confirm(change, file, isKept) : change);
@@ -93,7 +103,7 @@ export async function setPosixAttributes(file: TreeFile, inode: InodeLine, isSco
   const isOwned = await attempt('owner',
     checked(file.chown(inode.uid, inode.gid), (stat) => hasOwnerOf(stat, inode)));
   await attempt('times', file.setTimes(inode.atime, inode.mtime));
-  for (const [text, value] of restoredXattrs(inode, isScoutfs)) {
+  for (const [text, value] of restoredXattrs(inode, scope)) {
     const name = Buffer.from(text, 'latin1');
     await attempt(`xattr ${name.toString()}`, file.setXattr(name, value));
   }

@@ -40,7 +40,7 @@ function newFileOf(dirIno: bigint, { name, inode, contents, refusal }: Leaf): Ne
   for (const [text, value] of new Map(contents && recordXattrs(contents, UNKNOWN_SEQ))) {
     xattrs.push(managerXattr(text, value));
   }
-  for (const [text, value] of restoredXattrs(inode, true)) {
+  for (const [text, value] of restoredXattrs(inode, 'recovery')) {
     xattrs.push({ name: Buffer.from(text, 'latin1'), value });
   }
   const { mode, uid, gid, size, retention } = inode;

@@ -8,18 +8,20 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
-import type { Attempt } from './attributes.js';
+import type { Attempt, XattrScope } from './attributes.js';
 import { extraXattrs, setPosixAttributes } from './attributes.js';
 import { FATAL, FATAL_FOR_USER, rethrowIfFatal } from './fatal_errors.js';
 import type { Place } from './report.js';
 import { Problem, pathOf, reasonOf } from './report.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import type { Level, TreeOptions } from './tree_rules.js';
+import { isRecovery } from './tree_rules.js';
 import type { Leaf } from './versions.js';
 import { isPublic } from './user/redaction.js';
 
 export class Destination {
   readonly isScoutfs: boolean;
+  readonly scope: XattrScope;
   readonly dev: bigint;
   /** The paths of the directories above cold files, with `awaitsThaw`. */
   private readonly thawing = new Set<string>();
@@ -28,6 +30,8 @@ export class Destination {
     readonly o: TreeOptions) {
     this.isScoutfs = where.isScoutfs;
     this.dev = where.dev;
+    const ownScope = isRecovery(o) ? 'recovery' : 'scoutfs';
+    this.scope = where.isScoutfs ? ownScope : 'portable';
   }
 
   get correctsAttributes(): boolean {
@@ -56,12 +60,12 @@ export class Destination {
   /** A user's process adapts owners and modes, and checks them itself (`user/served_tree.ts`). */
   setPosixAttributes(file: TreeFile, inode: InodeLine, attempt: Attempt): Promise<void> {
     const readsBack = !this.isScoutfs && this.o.userUid === undefined;
-    return setPosixAttributes(file, inode, this.isScoutfs, attempt, readsBack);
+    return setPosixAttributes(file, inode, this.scope, attempt, readsBack);
   }
 
   async removeExtraXattrs(file: TreeFile, place: Place | null, inode: InodeLine):
   Promise<void> {
-    for (const name of await extraXattrs(file, inode, this.isScoutfs)) {
+    for (const name of await extraXattrs(file, inode, this.scope)) {
       await this.attempt(place)(`xattr ${name.toString()}`, file.removeXattr(name));
     }
   }

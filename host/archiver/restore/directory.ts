@@ -6,6 +6,7 @@
  * another user renames or replaces entries meanwhile, and for paths longer than PATH_MAX.
  */
 import { ArchiveFile } from '../../api/file.js';
+import { Filesystem } from '../../api/filesystem.js';
 import { createTemporaryFile } from '../../api/open.js';
 import { OPEN_OFFLINE, O_PATH } from '../../env/arch.js';
 import { encodePath } from '../../env/os/path_bytes.js';
@@ -40,6 +41,18 @@ export async function isDirectory(path: string): Promise<boolean> {
 }
 
 class RealFile extends ArchiveFile implements TreeFile {
+  /** The directory in which it was opened with the mode `path`. */
+  parent?: RealFile;
+
+  /** With the mode `path` it takes a batch call, and lists nothing where that is refused. */
+  override async *hiddenXattrs(): AsyncGenerator<Buffer, void, undefined> {
+    if (this.parent === undefined) return yield* super.hiddenXattrs();
+
+    await using fs = await Filesystem.open(pathOfFd(this.parent.fd));
+    const found = await unless(fs.describeInodes([(await this.inode()).ino]), 'ENOTTY', 'EPERM');
+    for (const { name, hidden } of found?.[0]?.inode?.xattrs ?? []) if (hidden) yield name;
+  }
+
   /**
    * For the first SETATTR after an ioctl has set the size, the daemon needs the caller's descriptor
    * (`fuse/size_growth.ts`). If the system call names none, it searches all of them in procfs.
@@ -111,7 +124,7 @@ export class Directory implements TreeDirectory {
 
   async openEntry(name: Buffer): Promise<TreeFile> {
     const fd = await open(this.pathOf(name), O_PATH | O_NOFOLLOW);
-    return new RealFile(realSyscalls, fd, '', 'path');
+    return Object.assign(new RealFile(realSyscalls, fd, '', 'path'), { parent: this.file });
   }
 
   async makeDirectory(name: Buffer): Promise<boolean> {

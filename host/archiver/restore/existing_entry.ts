@@ -70,7 +70,7 @@ Promise<Likeness> {
     const isSame = typeOf(inode) === 'special' ? stat.rdev === inode.rdev
       : inode.target.equals(await old.readLink());
     if (!isSame || isShared) return 'different';
-    return await hasAttributes(old, stat, inode, dest.isScoutfs) ? 'equal' : 'attributes';
+    return await hasAttributes(old, stat, inode, dest.scope) ? 'equal' : 'attributes';
   }
   if (stat.size !== inode.size && stat.size !== leaf.newest.size) return 'different';
   await using existing = await ExistingFile.open(old, stat, dest.isScoutfs);
@@ -81,7 +81,7 @@ Promise<Likeness> {
   if ((isShared || isPlanted) && !existing.isInodeOf(inode)) return 'different';
   if (await hasNewest(dest, existing, leaf)) return 'newest';
   if (!await existing.hasContents(inode, contents?.record ?? null, dest.o)) return 'different';
-  return await hasAttributes(existing.file, stat, inode, dest.isScoutfs) ? 'equal' : 'attributes';
+  return await hasAttributes(existing.file, stat, inode, dest.scope) ? 'equal' : 'attributes';
 }
 
 function hasOwner(dest: Destination, { uid }: TreeStat, inode: InodeLine): boolean {
@@ -110,7 +110,7 @@ async function correct(dest: Destination, old: TreeFile, stat: TreeStat, place: 
   inode: InodeLine): Promise<void> {
   await using readable = dest.isScoutfs && typeOf(inode) === 'file' ? await old.reopen() : null;
   const [file, attempt] = [readable ?? old, dest.attempt(place)];
-  if (await hasAttributes(file, stat, inode, dest.isScoutfs)) return;
+  if (await hasAttributes(file, stat, inode, dest.scope)) return;
   if (readable !== null && dest.o.isReplica === true) await clearRetention(readable);
   await dest.makeWritable(file, stat.mode);
   await dest.removeExtraXattrs(file, place, inode);

@@ -6,17 +6,19 @@
  *   - it changes only the inode that listed.ts has examined
  */
 import { typeOf } from '../volume/file_type.js';
+import type { Volume } from '../volume/volume.js';
 import type { Attempt } from './attributes.js';
 import { removeAcls, setPosixAttributes } from './attributes.js';
 import { unless } from './directory.js';
 import type { Existing } from './listed.js';
+import { PinOwners, withOwnPosition } from './recovered_pins.js';
 import type { Report } from './report.js';
 import { placeOf, reasonOf } from './report.js';
 import type { Path } from './selection.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import { inParent } from './tree.js';
 
-async function update(top: TreeDirectory, file: TreeFile,
+async function update(volume: Volume, top: TreeDirectory, file: TreeFile,
   { at, kinds, inode, paths, isMisplaced }: Existing, report: Report): Promise<boolean> {
   if (Number((await file.inode()).ino) !== inode.ino) return false;
   const attempt: Attempt = (what, step) => step.then(() => true, (e: unknown) => {
@@ -24,7 +26,10 @@ async function update(top: TreeDirectory, file: TreeFile,
     return false;
   });
   if (!isMisplaced && typeOf(inode) !== 'symlink') await removeAcls(file);
-  if (!isMisplaced) await setPosixAttributes(file, inode, true, attempt);
+  if (!isMisplaced) {
+    await new PinOwners(volume).noteLines(inode);
+    await setPosixAttributes(file, await withOwnPosition(volume, file, inode), 'recovery', attempt);
+  }
   const lacksNames = kinds.has('names') || kinds.has('lost+found');
   if (!lacksNames) return true;
   if (typeOf(inode) === 'directory') return false;
@@ -40,12 +45,12 @@ async function update(top: TreeDirectory, file: TreeFile,
 }
 
 /** @returns whether nothing of its losses is left */
-export async function restoreInPlace(top: TreeDirectory, existing: Existing, report: Report):
-Promise<boolean> {
+export async function restoreInPlace(volume: Volume, top: TreeDirectory, existing: Existing,
+  report: Report): Promise<boolean> {
   try {
     await using file = existing.at.length === 0 ? null
       : await inParent(top, existing.at, (parent, name) => parent.openEntry(name));
-    return await update(top, file ?? top.file, existing, report);
+    return await update(volume, top, file ?? top.file, existing, report);
   } catch (e) {
     report.problem(placeOf(existing.at), 'failed', reasonOf(e));
     return false;

@@ -250,7 +250,8 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
 }
 
 /** Runs after the files are restored, because a new entry changes the times of its directory. */
-async function finishListed(top: TreeDirectory, { existing, moves, nameless, left }: Listed,
+async function finishListed(volume: Volume, top: TreeDirectory,
+  { existing, moves, nameless, left }: Listed,
   report: Report): Promise<NonNullable<Restored['listed']>> {
   for await (const { from, to } of moves) await moveRestored(top, from, to, report);
   for (const ino of nameless) {
@@ -259,7 +260,7 @@ async function finishListed(top: TreeDirectory, { existing, moves, nameless, lef
   }
   const result = { updated: 0, left };
   for await (const entry of existing) {
-    if (await restoreInPlace(top, entry, report)) result.updated++;
+    if (await restoreInPlace(volume, top, entry, report)) result.updated++;
     else result.left.push(entry.inode.ino);
   }
   return result;
@@ -309,7 +310,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const volume = o.mount?.volume;
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
   await syncTree(recovery, {
-    top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
+    top, volume, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => joined(listed?.renamed.steps(),
       selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename))),
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
@@ -321,7 +322,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.
     awaitsThaw: o.to === undefined && removed.length > 0,
   });
-  const finished = listed && { listed: await finishListed(top, listed, report) };
+  const finished = listed && volume && { listed: await finishListed(volume, top, listed, report) };
   if (finished !== undefined) await top.syncAll();
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];

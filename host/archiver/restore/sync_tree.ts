@@ -22,6 +22,7 @@ import { fillOffline } from './contents.js';
 import { withFormerAccess } from './former_access.js';
 import type { Holdings } from './holdings.js';
 import type { Pins } from './copy_references.js';
+import { PinOwners } from './recovered_pins.js';
 import type { Fetched } from './reader.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
@@ -36,7 +37,7 @@ import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import { splitPath } from './tree.js';
 import type { Level, LinkSource, TreeRules } from './tree_rules.js';
-import { FillAgain } from './tree_rules.js';
+import { FillAgain, isRecovery } from './tree_rules.js';
 import { TreeWriter } from './tree_writer.js';
 import { OwnerRules } from './user/owner_rules.js';
 import type { UserAccess } from './user/user_access.js';
@@ -120,13 +121,15 @@ class TreeSync {
 
   async run(): Promise<void> {
     await using tape = this.tape;
-    const { writer, o: { report, substitutes, top, topInode } } = this;
+    const { writer, o: { report, substitutes, top, topInode, volume } } = this;
     const levels = new Levels(writer.top, writer);
+    const owners = isRecovery(this.o) && volume !== undefined ? new PinOwners(volume) : null;
+    await owners?.noteLines(topInode);
     if (topInode !== undefined) await writer.setTopProject(topInode);
 
-    const isRecovery = this.o.isReplica === true || this.o.isRepair === true;
     const lines = new WeakMap<Level, InodeLine>(topInode ? [[writer.top, topInode]] : []);
     for await (const { step, leaf } of this.entries()) {
+      await owners?.noteLines(step.item.inode, leaf?.inode);
       if (leaf === null) await levels.follow(step);
       else if (isInexact(leaf)) await this.o.onInexact?.(step.item);
       if (levels.current === null) continue;
@@ -134,7 +137,7 @@ class TreeSync {
       if (leaf !== null) {
         const barriers = substitutes === undefined ? leaf.barriers
           : [...leaf.barriers, ...await substitutes.barriersOf(step.item.path ?? '')];
-        const mayBeExposed = isRecovery && barriers.length > 0;
+        const mayBeExposed = isRecovery(this.o) && barriers.length > 0;
         await writer.leaf(levels.current, mayBeExposed
           ? await withFormerAccess({ ...leaf, barriers }, levels.current, lines) : leaf);
       } else if (step.kind === 'enter' && levels.current.isOurs) {
@@ -145,6 +148,7 @@ class TreeSync {
     await writer.drainAll();
     await tape.run();
     await top.syncAll();
+    await owners?.enterAgain();
     if (topInode === undefined) return;
     reportIncomplete(report, null, topInode);
     await writer.finishDirectory(writer.top, topInode);
@@ -314,5 +318,7 @@ export async function syncTree(recovery: Recovery, options: SyncOptions): Promis
   const isScoutfs = await top.file.stat().then(() => true, () => false);
   const path = typeof data === 'string' ? [] : await data.ctx.volume.paths(ino, 1);
   await using sources = new SpillMap<LinkSource>(recovery.spill);
-  await new TreeSync(recovery, versions, sources, { isScoutfs, dev, ino, path }, o, progress).run();
+  const volume = typeof data === 'string' ? o.volume : data.ctx.volume;
+  const where = { isScoutfs, dev, ino, path };
+  await new TreeSync(recovery, versions, sources, where, { ...o, volume }, progress).run();
 }

@@ -12,6 +12,7 @@ import {
 } from './attributes.js';
 import type { Destination } from './destination.js';
 import { unless } from './directory.js';
+import { withOwnPosition } from './recovered_pins.js';
 import type { Place } from './report.js';
 import { Problem } from './report.js';
 import type { Item } from './steps.js';
@@ -86,12 +87,14 @@ export async function finishDirectory(dest: Destination,
 
   // Setting even the same mode or ACL clears the setgid bit if the user is not in the group.
   if (existed && dest.o.userUid !== undefined && await unless(hasAttributes(file,
-    { ...await file.inode(), mtimeNs: inode.mtime }, inode, false), 'EACCES') === true) {
+    { ...await file.inode(), mtimeNs: inode.mtime }, inode, 'portable'), 'EACCES') === true) {
     await attempt('times', file.setTimes(inode.atime, inode.mtime));
     return;
   }
   if (existed) await (isReplica ? dest.removeExtraXattrs(file, place, inode) : removeAcls(file));
-  await dest.setPosixAttributes(file, inode, attempt);
+  const volume = dest.scope === 'recovery' ? dest.o.volume : undefined;
+  const own = volume === undefined ? inode : await withOwnPosition(volume, file, inode);
+  await dest.setPosixAttributes(file, own, attempt);
   if (dest.isScoutfs) await seal(file, inode, isReplica, attempt);
 }
 
@@ -103,7 +106,7 @@ async function finishModeless(dest: Destination, file: TreeFile, place: Place | 
   const lost: string[] = [];
   if (dest.o.userUid === undefined && !hasOwnerOf(stat, inode)) lost.push('owner');
   if (!hasPermissionsOf(stat, inode)) lost.push('mode');
-  if (restoredXattrs(inode, false).size > 0) lost.push('xattrs');
+  if (restoredXattrs(inode, 'portable').size > 0) lost.push('xattrs');
   if (lost.length === 0) return;
 
   dest.o.report.problem(place, 'attribute',

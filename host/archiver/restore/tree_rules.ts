@@ -7,6 +7,7 @@
 import type { InodeLine } from '../catalogue/line.js';
 import type { SpillMap } from '../spill/spill_map.js';
 import type { Segment } from '../state/record.js';
+import type { Volume } from '../volume/volume.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Holdings } from './holdings.js';
 import type { Place, Problem, Report } from './report.js';
@@ -23,6 +24,8 @@ export interface TreeRules {
   isReplica?: boolean;
   /** New files replace the very inodes that a repair has removed, so they get crtime and ctime. */
   isRepair?: boolean;
+  /** That of the tree. A replica and a repair need it for the pins. */
+  volume?: Volume | undefined;
   /** The new directories above a cold file stay unfinished, as after an interruption. */
   awaitsThaw?: boolean;
   /** The entries get their archived paths in the volume. */
@@ -42,6 +45,8 @@ export interface TreeRules {
   whyNotInPlace?(inode: InodeLine, parent: TreeDirectory, old: TreeFile | null, isKept: boolean):
   Promise<Problem | null>;
 }
+
+export const isRecovery = (o: TreeRules): boolean => o.isReplica === true || o.isRepair === true;
 
 export interface TreeOptions extends TreeRules {
   report: Report;

@@ -30,10 +30,10 @@ export interface FilePin {
 
 export const pinName = (uid: number): string => `${PIN}${uid}`;
 
+export const isPinName = (name: string): boolean => name.startsWith(PIN);
+
 /** A malformed pin holds until it is removed. */
-export async function readPin(file: Inode, uid: number): Promise<FilePin | null> {
-  const value = await file.getXattr(pinName(uid));
-  if (value === null) return null;
+function decodePin(uid: number, value: Buffer): FilePin {
   try {
     const { since, until, bytes, next, inherited } = decodeJson(value, PIN);
     return { uid, since: countOf(since, PIN), until: until === null ? null : countOf(until, PIN),
@@ -44,6 +44,23 @@ export async function readPin(file: Inode, uid: number): Promise<FilePin | null>
   }
 }
 
+export async function readPin(file: Inode, uid: number): Promise<FilePin | null> {
+  const value = await file.getXattr(pinName(uid));
+  return value && decodePin(uid, value);
+}
+
+/** The value of a pin's xattr with another `next`, which has a meaning in one directory only. */
+export function withNext(value: Buffer, next: bigint | undefined): Buffer {
+  return Buffer.from(encodeJson({ ...decodePin(0, value), uid: undefined, next }));
+}
+
+/** The `next` of a pin that none of the directory's present entries inherits. */
+export async function endOfEntries(dir: Inode, onEntry?: () => void): Promise<bigint> {
+  let next = 0n;
+  for await ({ next } of dir.entries()) onEntry?.();
+  return next;
+}
+
 export function writePin(file: Inode, { uid, ...value }: FilePin, only?: 'replace'):
 Promise<boolean> {
   return file.setXattr(pinName(uid), encodeJson(value), only);
@@ -52,7 +69,7 @@ Promise<boolean> {
 /** @param uid 0 removes the pins of all users */
 export async function removePins(file: Inode, uid: number): Promise<void> {
   for (const name of await file.hiddenXattrNames()) {
-    if (name === PIN_REVOKED || (uid === 0 ? name.startsWith(PIN) : name === pinName(uid))) {
+    if (name === PIN_REVOKED || (uid === 0 ? isPinName(name) : name === pinName(uid))) {
       await file.removeXattr(name);
     }
   }

@@ -21,7 +21,7 @@ import {
 } from '../../observe/archive/stored.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { isQuotaXattr } from './charge_names.js';
-import { ON_FILE } from './xattrs.js';
+import { IN_RECOVERY, ON_FILE } from './xattrs.js';
 
 export { TOTALS_ID };
 /** Earlier records that a file keeps while its latest one lacks a copy. */
@@ -36,6 +36,8 @@ export const BUSY = ON_FILE.busy.xattr;
 export const QUEUED = ON_FILE.queued.xattr;
 
 const REFERENCE = ON_FILE.reference.xattr;
+const COPIED = Object.entries(ON_FILE)
+  .filter(([key]) => IN_RECOVERY[key as keyof typeof ON_FILE] === 'copied');
 const RECORD = /^scoutfs\.hide\.arc\.(\d{1,20})(?:\.([1-9]\d{0,8}))?$/;
 
 /** A range of a file, stored contiguously in a container. */
@@ -103,6 +105,9 @@ export function referenceName(container: bigint): string {
 export function isManagerXattr(name: string): boolean {
   return isQuotaXattr(name) || [ARC, ARC_SEARCHABLE, REFERENCE].some((p) => name.startsWith(p));
 }
+
+export const isCopiedByRecovery = (name: string): boolean =>
+  COPIED.some(([, { xattr }]) => name.startsWith(xattr));
 
 export function encodeRecord(r: FileRecord): Buffer {
   // The replacer of `encodeJson` is slow, and this runs twice for each copied file.

@@ -70,6 +70,17 @@ export const ON_FILE = {
   }),
 };
 
+/**
+ * What a recovery does with each family. It copies from the catalogue what users have asked for,
+ * and derives from the archive what locates data. The others describe work on the lost volume.
+ * The gateway's flags are no family, and return like any other xattr.
+ */
+export const IN_RECOVERY: Record<keyof typeof ON_FILE, 'copied' | 'derived' | 'dropped'> = {
+  pin: 'copied', pinRevoked: 'copied', request: 'copied',
+  record: 'derived', reference: 'derived', conflict: 'derived', queued: 'derived',
+  failed: 'dropped', noRoom: 'dropped', unread: 'dropped', unverified: 'dropped', busy: 'dropped',
+};
+
 /** The root directory. */
 export const ON_ROOT = {
   noTargets: family('arc.no_targets', 'cli/archive/release_guard.ts', {

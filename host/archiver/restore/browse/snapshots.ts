@@ -10,7 +10,7 @@ import { joinSorted } from '../../../util/join.js';
 import type { Access, Permission } from '../../catalogue/access.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO } from '../../catalogue/line.js';
-import { currentRecord, hasData } from '../../catalogue/records.js';
+import { couldRecord, currentRecord, hasData } from '../../catalogue/records.js';
 import type { Entry, Snapshot } from '../../catalogue/snapshot.js';
 import { hasSameBytes } from '../../state/record.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -123,8 +123,10 @@ function hasSameContents(a: InodeLine, b: InodeLine, mayRead: boolean): boolean 
 }
 
 function hasSameXattrs(a: InodeLine, b: InodeLine, isShown: (name: string) => boolean): boolean {
-  const [first, second] = [restoredXattrs(a, true), restoredXattrs(b, true)];
-  return [...first.keys(), ...second.keys()].filter(isShown).every((name) =>
+  const [first, second] = [restoredXattrs(a, 'scoutfs'), restoredXattrs(b, 'scoutfs')];
+  const names = [...first.keys(), ...second.keys()]
+    .filter((name) => isShown(name) && couldRecord(a, name) && couldRecord(b, name));
+  return names.every((name) =>
     first.get(name)?.toString('latin1') === second.get(name)?.toString('latin1'));
 }
 

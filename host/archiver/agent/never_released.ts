@@ -1,0 +1,80 @@
+/**
+ * Requests the stage of offline files whose rule has `release: never`. They are offline after a
+ * recovery, under a new rule, or after a low-level release. The copy cursors and the rescan pass
+ * their files here, so it needs no walk of its own, and `requests.ts` serves the requests.
+ *
+ * Invariants
+ *   - it requests only what fits into the free space below `release.high`, beside the pins. The
+ *     other files stay unchanged, so no cursor returns to them before the next rescan.
+ *   - a file whose stage has failed is not requested again
+ */
+import { countUsage } from '../quota/user_counts.js';
+import { usageUids } from '../quota/user_usage.js';
+import { addRequest } from '../state/stage_requests.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { STAGE_FAILED, STAGE_REQUESTED } from '../volume/gateway.js';
+import type { Inode } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
+import { spareBytesOf } from './request_room.js';
+import type { Requests } from './requests.js';
+
+export class NeverReleased {
+  /** What further requests may take. It is measured again only while no request is pending. */
+  private room: Promise<{ bytes: number }> | null = null;
+  private measuredMs = 0;
+  private hasWarned = false;
+
+  constructor(private readonly ctx: Context, private readonly requests: Requests) {}
+
+  /** It is safe to repeat (`InodeBatch`). */
+  async note(file: Inode, { flags, placement, record, stat }: FileView): Promise<void> {
+    const { ctx, requests } = this;
+    const bytes = stat.offlineBlocks * BLOCK_BYTES;
+    if (placement.release || placement.copies.length === 0 || bytes === 0 || record === null ||
+      (flags & (STAGE_REQUESTED | STAGE_FAILED)) !== 0n) return;
+
+    const room = await this.currentRoom();
+    if (bytes > room.bytes) {
+      if (!this.hasWarned) {
+        ctx.log.warn("files with 'release: never' stay offline, because they do not fit below "
+          + "release.high; make room, and run 'scoutfs archive stage PATH'");
+      }
+      this.hasWarned = true;
+      return;
+    }
+
+    room.bytes -= bytes;
+    await addRequest(file, 0, ctx.now()).catch((e: unknown) => {
+      room.bytes += bytes;
+      throw e;
+    });
+    await requests.note(file, STAGE_REQUESTED);
+  }
+
+  private currentRoom(): Promise<{ bytes: number }> {
+    const { ctx: { clock, tuning }, requests } = this;
+    const isOutdated =
+      requests.pending === 0 && clock.monotonicMs() - this.measuredMs > tuning.retryMs;
+    if (this.room !== null && !isOutdated) return this.room;
+
+    this.measuredMs = clock.monotonicMs();
+    return this.room = this.measure().catch((e: unknown) => {
+      this.room = null;
+      throw e;
+    });
+  }
+
+  /** Pinned files may be offline too, and come first. */
+  private async measure(): Promise<{ bytes: number }> {
+    const { ctx } = this;
+    let pinnedBytes = 0;
+    for (const uid of await usageUids(ctx)) {
+      pinnedBytes += (await countUsage(ctx, uid, ctx.stop)).bytes;
+    }
+
+    const device = { ...await ctx.volume.space(), high: ctx.policy.release.high };
+    const freeBytes = Math.min(device.freeBytes, device.totalBytes - pinnedBytes);
+    return { bytes: freeBytes - spareBytesOf(device) };
+  }
+}

@@ -1,0 +1,66 @@
+/**
+ * What a recovered pin needs besides its xattr: a position in its new directory, and an entry for
+ * its user (`quota/user_usage.ts`). The keeper and `archive pins` search only for such users.
+ *
+ * Invariants
+ *   - a user is entered before the first pin is set, so a kill leaves no pin without an entry
+ *   - an entry exceeds every limit, so the user's next request counts the files again
+ */
+import type { InodeLine, Xattr } from '../catalogue/line.js';
+import { endOfEntries, isPinName, withNext } from '../state/file_pins.js';
+import { STATE } from '../state/keys.js';
+import { State } from '../state/state.js';
+import { ON_FILE } from '../state/xattrs.js';
+import { typeOf } from '../volume/file_type.js';
+import { withOpen } from '../volume/inode_batch.js';
+import type { Volume } from '../volume/volume.js';
+import type { TreeFile } from './tree.js';
+
+const PREFIXES = [ON_FILE.pin.xattr, ON_FILE.request.xattr];
+const UNCOUNTED = 2 ** 40;
+
+const isPin = ({ name }: Xattr): boolean => isPinName(name.toString('latin1'));
+
+/** The entries have the pins of their own lines, so only later ones inherit the directory's. */
+export async function withOwnPosition(volume: Volume, file: TreeFile, inode: InodeLine):
+Promise<InodeLine> {
+  if (typeOf(inode) !== 'directory' || !inode.xattrs.some(isPin)) return inode;
+
+  const next = await withOpen(volume, (await file.inode()).ino, endOfEntries) ?? 0n;
+  return { ...inode, xattrs: inode.xattrs.map((xattr) =>
+    (isPin(xattr) ? { name: xattr.name, value: withNext(xattr.value, next) } : xattr)) };
+}
+
+export class PinOwners {
+  private readonly uids = new Set<number>();
+
+  constructor(private readonly volume: Volume) {}
+
+  /** @param names of the xattrs of one inode */
+  async note(names: Iterable<string>): Promise<void> {
+    for (const name of names) {
+      const prefix = PREFIXES.find((each) => name.startsWith(each));
+      const uid = prefix === undefined ? NaN : Number(name.slice(prefix.length));
+      if (!Number.isSafeInteger(uid) || this.uids.has(uid)) continue;
+
+      this.uids.add(uid);
+      await this.enter(uid);
+    }
+  }
+
+  noteLines(...lines: (InodeLine | undefined)[]): Promise<void> {
+    const xattrs = [...new Set(lines)].flatMap((line) => line?.xattrs ?? []);
+    return this.note(xattrs.map(({ name }) => name.toString('latin1')));
+  }
+
+  /** Call it after a commit: a running keeper removes an entry while it finds no pin for it. */
+  async enterAgain(): Promise<void> {
+    for (const uid of this.uids) await this.enter(uid);
+  }
+
+  private async enter(uid: number): Promise<void> {
+    await using state = await State.open(this.volume);
+    await state.set(STATE.usage.of(uid),
+      { files: UNCOUNTED, bytes: 0, requests: UNCOUNTED, serial: undefined });
+  }
+}
