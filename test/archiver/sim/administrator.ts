@@ -317,9 +317,10 @@ export class Administrator {
           stored.parts.soleWriters.add(name);
         }
       }
-      // --confirm gives up the parts that only the failed target has.
+      // --confirm gives up the parts that the others have missed, or have had spoiled since.
       this.site.hasLostParts ||= confirms() && failed.some((other) =>
         layout.targets.every((name) => stored.parts.hasMissedPartOf(name, other)));
+      if (confirms() && failed.length > 0) this.site.noteLostParts();
       this.site.trace(`admin: policy ${JSON.stringify(layout)}`);
       this.site.count('policy changes');
     });
