@@ -80,6 +80,28 @@ void t.test('a lost target leaves without --confirm if another has everything', 
   await t.resolves(s.setPolicy(ONE));
 });
 
+/** Flips a bit in the first catalogue part on `near`, which keeps its size. */
+async function withCorruptPart(): Promise<Scene> {
+  const s = await archived(TWO + AT_ONCE);
+  s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/0')) ?? '', 100);
+  return s;
+}
+
+void t.test('a target with the only intact copy of a part stays until a verify', async (t) => {
+  const s = await withCorruptPart();
+  await t.rejects(s.setPolicy(ONE, true), /far has catalogue parts.*scoutfs archive verify/);
+
+  await s.with(({ catalogue }) => catalogue.maintain({ keepMs: null, verify: true }));
+  await t.resolves(s.setPolicy(ONE));
+});
+
+void t.test('a lost target may have the only intact copy of a part', async (t) => {
+  const s = await withCorruptPart();
+  s.far.failing = 'down';
+  await t.rejects(s.setPolicy(ONE), /far cannot be listed.*catalogue part 1.*--confirm/);
+  await t.resolves(s.setPolicy(ONE, true));
+});
+
 for (const isWhole of [false, true]) {
   void t.test(`the old location cannot be listed; the new one is whole: ${isWhole}`, async (t) => {
     const s = await archived(ONE + AT_ONCE);

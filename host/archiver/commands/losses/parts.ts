@@ -2,6 +2,9 @@
  * Finds the catalogue parts that only the leaving targets have.
  *
  * Without copies on the remaining targets, no file or version is left that depends on a part.
+ *
+ * Invariant: a part on a remaining target is read before it counts, because a listing does not show
+ * corruption.
  */
 import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
 import { StateFiles, isExpected } from '../../catalogue/state.js';
@@ -12,23 +15,43 @@ import type { Evidence } from './evidence.js';
 import { mayHaveContainers, targetsWithCopies } from './evidence.js';
 import { COPY_OR_CONFIRM } from './versions.js';
 
-/**
- * The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt.
- * @returns also the error of its read, if that failed
- */
+const VERIFY = "run 'scoutfs archive verify', which replaces a corrupt part";
+
+interface LeavingPart {
+  part: ListedPart;
+  /** A remaining target lists it, so the agent sees no need to copy it. */
+  isListed: boolean;
+  /** Of its read, if that failed. */
+  error?: string;
+}
+
+/** `absent` if every replica is corrupt, and `unknown` if one cannot be read now. */
+async function healthOf(store: PartStore, part: ListedPart):
+Promise<'intact' | 'absent' | 'unknown'> {
+  const failures: ReadFailure[] = [];
+  if (await store.read(part, (failure) => failures.push(failure)) !== null) return 'intact';
+  return failures.every(({ corrupt }) => corrupt) ? 'absent' : 'unknown';
+}
+
+/** The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt. */
 async function leavingPart(ctx: Context, store: PartStore, parts: readonly ListedPart[],
-  remaining: readonly string[]): Promise<{ part: ListedPart; error?: string } | undefined> {
+  remaining: readonly string[]): Promise<LeavingPart | undefined> {
   const reader = ctx.catalogue.skippingUnreadable(store);
   for (const listed of parts) {
     const staying = listed.replicas.filter(({ target }) => remaining.includes(target.name));
     const part = { ...listed, replicas: listed.replicas.filter((each) => !staying.includes(each)) };
+    if (part.replicas.length === 0) continue;
+
     // An interrupted upload can leave a truncated object on either side.
-    if (part.replicas.every(({ size }) => staying.some((each) => each.size === size)) ||
-      await store.read({ ...listed, replicas: staying }, () => undefined) !== null) continue;
+    const isListed = part.replicas.every(({ size }) => staying.some((each) => each.size === size));
+    const health = await healthOf(store, { ...listed, replicas: staying });
+    if (health === 'intact' || (health === 'unknown' && isListed)) continue;
+
     const failures: ReadFailure[] = [];
-    if (await reader.read(part, (failure) => failures.push(failure)) !== null) return { part };
+    const contents = await reader.read(part, (failure) => failures.push(failure));
+    if (contents !== null) return { part, isListed };
     const error = failures.find(({ corrupt }) => !corrupt)?.message;
-    if (error !== undefined) return { part, error };
+    if (error !== undefined) return { part, isListed, error };
   }
   return undefined;
 }
@@ -42,6 +65,18 @@ Promise<number | undefined> {
     const entry = await files.part(number);
     if (entry === null || !isExpected(entry) || entry.timeMs < sinceMs) continue;
     if (!entry.ids.some((id) => stores.some((store) => store.find(id)))) return number;
+  }
+  return undefined;
+}
+
+/** The number of the first of `parts` that the volume needs and no listed target has intact. */
+async function corruptPart(ctx: Context, store: PartStore, parts: readonly ListedPart[]):
+Promise<number | undefined> {
+  await using files = await StateFiles.open(ctx.volume);
+  for (const part of parts) {
+    const entry = await files.part(part.number);
+    if (entry === null || !isExpected(entry) || !entry.ids.includes(part.id)) continue;
+    if (await healthOf(store, part) === 'absent') return part.number;
   }
   return undefined;
 }
@@ -71,16 +106,19 @@ AsyncGenerator<Loss> {
   const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
   const { store, needed } = await ctx.catalogue.retainedParts();
   // After outages in turn, only the targets together have the chain, and none of them is ahead.
-  const { part, error } = await leavingPart(ctx, store, needed, [...remaining, ...renamed]) ?? {};
+  const found = await leavingPart(ctx, store, needed, [...remaining, ...renamed]);
+  const { part, error } = found ?? {};
   const ahead = leaving.filter((name) => !renamed.includes(name)).filter((name) =>
     part?.replicas.some(({ target }) => target.name === name) === true ||
     (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
   if (ahead.length === 0) return;
 
+  const advice = found?.isListed === true ? VERIFY
+    : "let the agent copy them, or run 'scoutfs archive run --once'";
   yield {
     kind: 'neededPart',
     what: `target ${ahead.join(', ')} has catalogue parts that ${used.join(', ')} lacks`,
-    advice: "let the agent copy them, or run 'scoutfs archive run --once'" + (error === undefined
+    advice: advice + (error === undefined
       ? '' : `; ${error}; if that target is permanently unreadable, make it unreachable first`),
   };
 }
@@ -97,8 +135,10 @@ async function mayKeepCopies({ ctx, remaining }: Evidence): Promise<boolean> {
 /** Reports a part that `restore --at` needs. */
 export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Loss> {
   if (!await mayKeepCopies(evidence)) return;
+  const { ctx } = evidence;
   const { store, parts } = await evidence.retainedParts();
-  yield* lostAmong(evidence, store, parts, () => unlistedPart(evidence.ctx, [store]));
+  yield* lostAmong(evidence, store, parts,
+    async () => await unlistedPart(ctx, [store]) ?? await corruptPart(ctx, store, parts));
 }
 
 /** A dump does not know which parts have expired since, so it counts those younger than `keep`. */
@@ -115,13 +155,15 @@ async function* lostAmong(evidence: Evidence, store: PartStore,
   parts: readonly ListedPart[], findUnlisted: () => Promise<number | undefined>):
 AsyncGenerator<Loss> {
   const { ctx, leaving, remaining, renamed, subject } = evidence;
-  const { part, error } = await leavingPart(ctx, store, parts, [...remaining, ...renamed]) ?? {};
-  if (part !== undefined) {
+  const found = await leavingPart(ctx, store, parts, [...remaining, ...renamed]);
+  if (found !== undefined) {
+    const { part, isListed, error } = found;
+    const advice = isListed ? `${VERIFY}; or give them up with --confirm` : COPY_OR_CONFIRM;
     yield {
       kind: 'retainedPart',
       what: `${subject} has catalogue parts within 'keep' that no other target shows, such as `
         + `part ${part.number}`,
-      advice: COPY_OR_CONFIRM + (error === undefined ? '' : `; ${error}`),
+      advice: advice + (error === undefined ? '' : `; ${error}`),
     };
   }
 
