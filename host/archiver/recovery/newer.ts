@@ -7,6 +7,7 @@
  * Invariants
  *   - it changes nothing and reads no data: contents are compared by their data version
  *   - what was created or written here since the fork is never taken for outdated or deleted
+ *   - an inode that the base has is not taken for a new one, whatever its timestamps are
  *   - an entry that the archive has not changed since the base keeps the volume's changes
  */
 import { hash } from 'node:crypto';
@@ -42,6 +43,9 @@ const ASIDE_SUFFIX = /\.before-roll-forward\.\d+(?=\/|$)/g;
 
 /** A roll-forward appends it to a name that the catalogue has for another inode. */
 export const asideSuffix = (ino: number): string => `.before-roll-forward.${ino}`;
+
+const withoutAsideSuffix = (path: Buffer): Buffer =>
+  Buffer.from(path.toString('latin1').replace(ASIDE_SUFFIX, ''), 'latin1');
 
 export interface Newer {
   kind: 'created' | 'changed' | 'renamed' | 'deleted';
@@ -230,13 +234,11 @@ export class Difference {
   /** Whether an inode of the volume was created or written since the fork. */
   async isLocal(own: InodeLine): Promise<boolean> {
     const { fork, snapshot } = this;
-    const isAfterHead = (ns: bigint): boolean =>
-      !this.shared.has(own.ino) && ns / 1_000_000n > snapshot.chain.head.timeMs;
     if (typeOf(own) === 'file') {
       // A rebuild leaves out data without a copy, so the other volume has never had it.
       const isUnseen = fork.isRenumbered && !fork.isLoaded && hasData(own) &&
         !wasCopiedBy(own, snapshot.chain.head.timeMs);
-      if (isUnseen || isAfterHead(own.crtime)) return true;
+      if (isUnseen || this.isCreatedAfterHead(own, own.dataSeq)) return true;
       // Unlike a load, a snapshot rollback leaves no gap in the seqs, so only the time shows it.
       const isAfterRollback = !fork.isLoaded && own.dataSeq > fork.coveredSeq &&
         own.mtime <= own.ctime && own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
@@ -248,10 +250,38 @@ export class Difference {
       const id = record?.version === own.version ? record.segments[0]?.container : undefined;
       return id === undefined || this.shared.has(own.ino) || await ledgerIn(snapshot, id) === null;
     }
-    if (typeOf(own) !== 'directory') return isAfterHead(own.mtime);
+    if (typeOf(own) !== 'directory') {
+      // Symlinks and special files show no seq.
+      const isAfterHead = own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
+      return isAfterHead && !this.shared.has(own.ino) && !await this.isInBase(own);
+    }
     await using directory = await this.ctx.volume.open(BigInt(own.ino));
-    return ((await directory?.stat())?.dataSeq ?? 0n) > fork.lastSharedSeq ||
-      isAfterHead(own.crtime);
+    const createdSeq = (await directory?.stat())?.dataSeq ?? 0n;
+    return createdSeq > fork.lastSharedSeq || this.isCreatedAfterHead(own, createdSeq);
+  }
+
+  private async isInBase(own: InodeLine): Promise<boolean> {
+    for (const { dir, name } of own.links) {
+      const was = (await this.base?.lookup([withoutAsideSuffix(name)], dir))?.inode;
+      if (was?.ino === own.ino && isEqual(was, own)) return true;
+    }
+    return false;
+  }
+
+  /** Whether the catalogue lacks an inode because it was created after the last part. */
+  private isCreatedAfterHead({ ino, crtime }: InodeLine, dataSeq: bigint): boolean {
+    const { coveredSeq, isLoaded, lastSharedSeq } = this.fork;
+    if (this.shared.has(ino) || dataSeq <= coveredSeq) return false;
+
+    const createdMs = Number(crtime / 1_000_000n);
+    const isFromDump = isLoaded && dataSeq <= lastSharedSeq;
+    return isFromDump ? this.followsHead(createdMs) : createdMs > this.snapshot.chain.head.timeMs;
+  }
+
+  /** Whether a time lies after the last part, and nothing shows that a clock was set back. */
+  private followsHead(ms: number): boolean {
+    const { timeMs } = this.snapshot.chain.head;
+    return this.fork.coveredMs <= timeMs && timeMs < ms && ms <= this.ctx.now();
   }
 
   /** Whether a file of the catalogue was last written before the fork. */
@@ -398,17 +428,14 @@ export class Difference {
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
     const { timeMs } = this.snapshot.chain.head;
     const changedMs = Number(found.ctimeNs / 1_000_000n);
-    const nowMs = this.ctx.now();
-    if (!isLoaded) return nowMs < timeMs || changedMs > timeMs ? 'local' : 'none';
+    if (!isLoaded) return this.ctx.now() < timeMs || changedMs > timeMs ? 'local' : 'none';
 
     // Either a rollback has preceded the load, or the clock was ahead.
-    const isInOrder = this.fork.coveredMs <= timeMs && timeMs < changedMs && changedMs <= nowMs;
-    return isInOrder ? 'doubtful' : 'none';
+    return this.followsHead(changedMs) ? 'doubtful' : 'none';
   }
 
   private async baseEntry(path: Buffer): Promise<Entry | null> {
-    const original = Buffer.from(path.toString('latin1').replace(ASIDE_SUFFIX, ''), 'latin1');
-    return await this.base?.lookup(splitPath(original)) ?? null;
+    return await this.base?.lookup(splitPath(withoutAsideSuffix(path))) ?? null;
   }
 
   private async lineAt(path: Buffer): Promise<InodeLine | null> {

@@ -353,3 +353,45 @@ void t.test("a snapshot's own last changes are no conflict", async (t) => {
   t.match(await adoptIn(s, mount, FORWARD), { status: 0 });
   t.strictSame([(await textsIn(s, mount))['draft'], mount.find('draft').mode], ['FINAL', 0o100755]);
 });
+
+function shiftWallClock({ clock }: Scene, offsetSec: number): void {
+  const now = clock.now.bind(clock);
+  clock.now = () => ({ ...now(), sec: now().sec + offsetSec });
+}
+
+const CLOCK_CASES = [
+  { route: 'dump', isCatalogued: true },
+  { route: 'dump', isCatalogued: false },
+  { route: 'snapshot', isCatalogued: true },
+];
+
+for (const { route, isCatalogued } of CLOCK_CASES) {
+  const title = `the clock is set back after a ${route}; its files are catalogued: ${isCatalogued}`;
+  void t.test(title, async (t) => {
+    const s = await Scene.start(ONE + KEEP);
+    await put(s.mount, { draft: 'DRAFT' });
+    s.mount.symlink('draft', 'link');
+    await archive(s);
+    await put(s.mount, { saved: 'old', 'gone/file': 'gone' });
+    if (isCatalogued) await archive(s);
+    const dump = dumpOf(s.mount);
+    await archive(s);
+
+    shiftWallClock(s, -86_400);
+    await put(s.mount, { 'saved~': 'NEW' });
+    s.mount.rename('saved~', 'saved');
+    removeTree(s.mount, 'gone');
+    s.mount.unlink('link');
+    await archive(s);
+
+    const mount = (route === 'dump' ? loadDump(dump, { offline: true }) : dump).mount();
+    await s.clock.advance(1000);
+    await put(mount, { local: 'LOCAL' });
+    mount.symlink('local', 'alias');
+
+    const { status, openTips } = await adoptIn(s, mount, FORWARD);
+    t.strictSame(await textsIn(s, mount),
+      { draft: 'DRAFT', saved: 'NEW', local: 'LOCAL', alias: 'local' });
+    t.strictSame([status, openTips], [0, []]);
+  });
+}
