@@ -108,6 +108,7 @@ function refusals(tt: Test, tree: Tree): void {
     ['mount_options/log_merge_wait_timeout_ms', ['99', '60001'], '100', '100'],
     ['mount_options/orphan_scan_delay_ms', ['99', '60001', '100\n\n'], '60000', '60000'],
     ['mount_options/quorum_heartbeat_timeout_ms', ['1999', '60001'], '2000', '2000'],
+    ['next_ino', ['-1', '1e9', '4503599627370497'], '1048576\n', '1048576\n'],
     ['srch/compact_delay_ms', ['999', '60001'], '1000', '1000'],
   ];
   for (const [name, bad, good, after] of cases) {

@@ -107,6 +107,10 @@ t.test('rebuild continues after kills, and refuses what would lose data', { skip
   const { './many/x.tmp': uncopied, ...second } = await describeTree(rig.mnt, ALL);
   t.ok(uncopied);
   t.match(rig.archive('rebuild', rig.policy), { status: 1, out: /already has an archive/ });
+  const inos = (): number[] =>
+    execFileSync('find', [rig.mnt, '-mindepth', '1', '-printf', '%i\n'], { encoding: 'utf8' })
+      .trim().split('\n').map(Number);
+  const lostIno = Math.max(...inos());
 
   await rig.wipe();
   fs.writeFileSync(join(rig.mnt, 'file'), '');
@@ -138,6 +142,8 @@ t.test('rebuild continues after kills, and refuses what would lose data', { skip
   t.match(rig.archive('rebuild', rig.policy), { status: 1, err: /target near: .* is corrupt/,
     json: { problem_count: 1, problems: [{ path: 'many/x.tmp', kind: 'not_archived' }] } });
   t.strictSame(await describeTree(rig.mnt, ALL), second);
+  t.ok(Math.min(...inos()) > lostIno, 'no old file handle opens a rebuilt file');
+  t.ok(Math.max(...inos()) < 2 ** 32);
 
   await rig.wipe();
   rig.mustArchive('rebuild', rig.policy, '--at', firstTime);
