@@ -16,6 +16,8 @@ import { BAD_INPUT, badInput, jsonElements, readInput, splitRecords } from './in
 /** A loss has all names of its inode. */
 const LOSS_BYTES_MAX = 128 << 20;
 const LINE = /^([a-z+-]+): inode (\d+)((?: '[^']*')*)(.*)$/s;
+/** The rules belong to no inode. */
+const QUOTA_LINE = /^(quota): /;
 const ARCHIVE_PARTS: Record<ArchivePart, string> = {
   record: 'its archive record may be lost', ledger: 'archive ledger', state: 'archive state',
 };
@@ -55,7 +57,8 @@ async function* lossesOfText(chunks: Chunks): AsyncGenerator<ListedLoss> {
   let isReport = false;
   for await (const record of splitRecords(chunks, 0x0a, LOSS_BYTES_MAX)) {
     const line = decodePath(record);
-    const [, kind = '', ino, paths = '', rest = ''] = LINE.exec(line) ?? [];
+    const [, kind = '', ino = 0, paths = '', rest = ''] =
+      LINE.exec(line) ?? QUOTA_LINE.exec(line) ?? [];
     isReport ||= Object.hasOwn(LOSSES, kind) || /^The volume (is|was|can be) /.test(line);
     if (!Object.hasOwn(LOSSES, kind)) continue;
     const newPath = /^(?: \(name unknown\))? is now '([^']*)'/.exec(rest)?.[1];

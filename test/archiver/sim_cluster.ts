@@ -6,6 +6,7 @@
  * mount, as the cluster lock does. A crash undoes the mount's open transaction. An offline block
  * remembers its bytes, so that an oracle can compare what is staged.
  */
+import type { QuotaRule } from '../../host/api/quota.js';
 import type { Position } from '../../host/archiver/volume/volume.js';
 import { BLOCK_BYTES, ROOT_INO, isBefore } from '../../host/archiver/volume/volume.js';
 import type { Clock } from '../../host/env/clock.js';
@@ -96,6 +97,10 @@ const INO_ROUND = 5 * 1024;
 export class SimCluster {
   readonly nodes = new Map<bigint, SimNode>();
   readonly mounts = new Set<SimMount>();
+  /** By their text. They are durable at once, and not enforced. */
+  readonly quotaRules = new Map<string, QuotaRule>();
+  /** False for format 1. */
+  hasQuotas = true;
   observer: Observer = {};
   capacityBytes = 2 ** 30;
   /** Whether writers wait for space, and how often one has. */
@@ -175,6 +180,7 @@ export class SimCluster {
   clone(clock = this.clock): SimCluster {
     const copy = new SimCluster(clock, this.fsid);
     for (const [ino, node] of this.committedNodes()) copy.nodes.set(ino, cloneNode(node));
+    for (const [text, rule] of this.quotaRules) copy.quotaRules.set(text, rule);
     const { capacityBytes, lastSeq, lastRid, inodesMade, skipsInos } = this;
     return Object.assign(copy, { capacityBytes, lastSeq, lastRid, inodesMade, skipsInos });
   }

@@ -4,6 +4,8 @@
  * Every call first passes `onStep`, where a simulation lets time pass, injects an error or kills
  * the process. The calls of a killed process never return.
  */
+import type { QuotaRule } from '../../host/api/quota.js';
+import { quotaRuleText } from '../../host/api/quota.js';
 import type {
   DirEntry, Extent, Inode, InodeStat, Link, Position, PosixStat, Space, TempFile, Volume,
   VolumeStat, Waiter, WaiterErrno,
@@ -373,10 +375,24 @@ export class SimVolume implements Volume {
 
   unlinkedInodes(): Promise<bigint[]> { return Promise.resolve([]); }
 
-  /** Rules are tested on real mounts. */
-  quotaRules(): Promise<never[]> { return Promise.resolve([]); }
-  addQuotaRule(): Promise<void> { return Promise.reject(errnoError('EOPNOTSUPP')); }
-  deleteQuotaRule(): Promise<void> { return Promise.reject(errnoError('EOPNOTSUPP')); }
+  private get rules(): Map<string, QuotaRule> {
+    if (!this.mount.cluster.hasQuotas) throw errnoError('EOPNOTSUPP');
+    return this.mount.cluster.quotaRules;
+  }
+
+  async quotaRules(): Promise<QuotaRule[]> {
+    return [...this.rules.values()];
+  }
+
+  async addQuotaRule(rule: QuotaRule): Promise<void> {
+    await this.step('quota');
+    this.rules.set(quotaRuleText(rule).trim(), rule);
+  }
+
+  async deleteQuotaRule(rule: QuotaRule): Promise<void> {
+    await this.step('quota');
+    this.rules.delete(quotaRuleText(rule).trim());
+  }
 
   async *search(name: string): AsyncGenerator<bigint> {
     await this.step('search');

@@ -62,6 +62,8 @@ export interface PartHeader {
   deferred?: number[];
   /** Absent in the original timeline. */
   origin?: Origin;
+  /** The id of the part that has the quota rules (`quota_record.ts`). */
+  quota?: string;
 }
 
 /** Earlier releases ignore `partial`, and take every chain with a `base` for complete. */
@@ -150,7 +152,7 @@ export class PartBuilder {
     if (this.pending.length >= BLOCK_TEXT_BYTES) this.flush();
   }
 
-  finish(header: PartHeader): Buffer {
+  finish(header: PartHeader & { quotaRules?: readonly string[] }): Buffer {
     this.flush();
     const fields = { catalogue: PART_FORMAT, ...header, partial: undefined, ...encodeBase(header) };
     const first = block(`${JSON.stringify(fields)}\n`);
@@ -204,7 +206,7 @@ function parseHeader(text: string, archive: string, id: string): PartHeader {
   } catch {
     throw corrupt('invalid header');
   }
-  const { catalogue, previous, base, partial, deferred, origin } = json;
+  const { catalogue, previous, base, partial, deferred, origin, quota } = json;
   if (typeof catalogue === 'number' && catalogue > PART_FORMAT) {
     throw new ScoutfsError('CATALOGUE_FORMAT', 'EOPNOTSUPP',
       { message: `catalogue format ${catalogue} is not supported; upgrade scoutfs` });
@@ -220,6 +222,7 @@ function parseHeader(text: string, archive: string, id: string): PartHeader {
   }
   return { archive, id, previous, ...decodeBase({ base, ...isBase(partial) && { partial } }),
     ...Array.isArray(deferred) && { deferred: deferred.map(Number) },
+    ...typeof quota === 'string' && { quota },
     ...origin !== undefined && { origin: parseOrigin(origin) } };
 }
 
@@ -230,6 +233,8 @@ export interface PartContents {
   readonly size: number;
   /** The inode lines, in batches. @throws BAD_CATALOGUE */
   batches(): Iterable<string[]>;
+  /** Not validated. They can be large, so `header` does not keep them. */
+  quotaRules?(): unknown;
 }
 
 /** A verified part. */
@@ -252,6 +257,11 @@ export class Part implements PartContents {
 
   get size(): number {
     return this.bytes.length;
+  }
+
+  quotaRules(): unknown {
+    const [first = this.bytes] = blocksOf(this.bytes);
+    return (JSON.parse(inflate(first)) as { quotaRules?: unknown }).quotaRules;
   }
 
   *batches(): Generator<string[]> {

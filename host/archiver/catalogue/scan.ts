@@ -27,6 +27,7 @@ import { isBaseDue, tallyAfter } from './base_schedule.js';
 import type { Collector, PartLimits } from './collector.js';
 import { PART_LIMITS } from './collector.js';
 import { InoSet, firstOfGroup, groupOf } from './ino_set.js';
+import { ROOT_INO } from './line.js';
 import type { CatalogueState } from './state.js';
 import { StateFiles, changesCursor, firstNeeded } from './state.js';
 
@@ -61,6 +62,8 @@ export interface ScanOptions {
   /** A deletion goes unnoticed if only parts before this one have the inode. */
   firstKnown: number;
   background?: Background | undefined;
+  /** The part is needed even if no inode has changed. It then has the root's line. */
+  isRequired: boolean;
 }
 
 interface Walk {
@@ -180,7 +183,7 @@ Promise<Pick<CatalogueState, 'failed' | 'groups' | 'incomplete' | 'deferred'>> {
 
 /** Fills the collector. @returns the state after the part; null if it is abandoned */
 export async function collect(d: ScanDeps, state: CatalogueState, collector: Collector,
-  { lastSeq, firstKnown, background }: ScanOptions): Promise<CatalogueState | null> {
+  { lastSeq, firstKnown, background, isRequired }: ScanOptions): Promise<CatalogueState | null> {
   const [{ volume }, limits, timeMs] = [d, { ...PART_LIMITS, ...d.limits }, nowMs(d.clock)];
   const isOfBase = state.scan !== null || state.base === null || state.base < firstKnown ||
     isBaseDue(d, state, timeMs, limits.sliceInodes);
@@ -202,6 +205,7 @@ export async function collect(d: ScanDeps, state: CatalogueState, collector: Col
   if (state.base !== null || state.sinceInit !== null || ino === SCANNED) {
     await collector.addJournalled();
   }
+  if (isRequired) await collector.add([ROOT_INO]);
   await collector.finish();
 
   const tally = tallyAfter(d, state, { lines: collector.part.lines, isOfBase,

@@ -24,6 +24,7 @@ import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
+import { recordedRules } from './quota_record.js';
 import { validLines } from './replay.js';
 
 const STRAY_NAME_BYTES = 200;
@@ -81,6 +82,8 @@ export class Snapshot {
   highestIno = 0;
   /** Lines of verified parts that could not be decoded. */
   invalidLines = 0;
+  /** As of the head (`quota_record.ts`); null if they are not recorded, or their part is lost. */
+  quotaRules: readonly string[] | null = null;
   private readonly entries: SpillTable;
   private readonly unplaced: LineFile;
   private readonly directories = new InoBitmap();
@@ -174,8 +177,11 @@ export class Snapshot {
   /** Sort key: inode number, then age, which is lower for a later line. */
   private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
     let partAge = 0;
+    let quotaPart: string | undefined;
     this.chain = await readChain(store, this.o, async (part, done, total) => {
-      partAge++;
+      if (partAge++ === 0) quotaPart = part.header.quota;
+      if (part.header.id === quotaPart) this.quotaRules = recordedRules(part);
+
       let lineAge = 2 ** 40;
       const onInvalid = (why: string): void => { this.invalid(`part ${part.header.id}`, why); };
       for (const line of validLines(part, onInvalid)) {

@@ -9,7 +9,7 @@
  *   - the state changes by compare-and-swap: the next revision is created with XATTR_CREATE, and
  *     the highest revision counts. A stalled agent therefore cannot move it back.
  *   - a part's entry is durable before its upload starts
- *   - earlier releases drop `sinceInit`, `tally` and `deferred`; the rest is valid without them
+ *   - earlier releases drop `sinceInit`, `tally`, `deferred` and `quota`; the rest stays valid
  */
 import type { Fields } from '../../observe/archive/stored.js';
 import { countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of }
@@ -61,6 +61,8 @@ export interface CatalogueState {
   tally: Tally | null;
   /** Changed directories whose deletions the chain may lack. */
   deferred: Deferred;
+  /** The part of the chain that has the latest quota rules (`quota_record.ts`). */
+  quota: { part: string; digest: string } | null;
   /** Includes the group of every inode that has a line in the chain. */
   groups: InoSet;
   /** Inodes before the cursor that could not be read; every part retries them. */
@@ -101,7 +103,7 @@ export function isExpected({ confirmed, size, expired }: PartEntry): boolean {
 export const NO_CHAIN = {
   head: null, base: null, baseMs: 0, scan: null, cursor: { seq: 0n, ino: 0n }, failed: [],
   groups: InoSet.EMPTY, incomplete: InoSet.EMPTY, sinceInit: null, tally: null,
-  deferred: new Map<number, bigint>(),
+  deferred: new Map<number, bigint>(), quota: null,
 } satisfies Partial<CatalogueState>;
 
 /** The oldest part that a recovery needs; null while the chain may lack a file with a copy. */
@@ -131,6 +133,7 @@ function decodeState(revision: number, f: Fields): CatalogueState {
   };
   const since = f['sinceInit'] == null ? null : fieldsOf(f['sinceInit'], what);
   const tally = f['tally'] == null ? null : fieldsOf(f['tally'], what);
+  const quota = f['quota'] == null ? null : fieldsOf(f['quota'], what);
   const scan = f['scan'] === null ? null : fieldsOf(f['scan'], what);
   const groups = InoSet.parse(textOf(f['groups'], what));
   const incomplete = InoSet.parse(textOf(f['incomplete'] ?? '', what));
@@ -149,6 +152,7 @@ function decodeState(revision: number, f: Fields): CatalogueState {
     },
     deferred: new Map(listOf(f['deferred'] ?? [], what).map((pair) => listOf(pair, what))
       .map(([dir, seq]) => [count(dir), u64Of(seq, what)])),
+    quota: quota && { part: textOf(quota['part'], what), digest: textOf(quota['digest'], what) },
     groups, incomplete, failed: listOf(f['failed'], what).map(count),
     elapsedMs: count(f['elapsedMs'] ?? 0), rebuilding: text(f['rebuilding']),
   };

@@ -47,6 +47,8 @@ import type { Prepared } from './lister.js';
 import type { PartHeader } from './part.js';
 import { Part, numberOfId, partId, partKey } from './part.js';
 import { readReplica } from './part_store.js';
+import type { PresentRules } from './quota_record.js';
+import { lastingRecord, presentRules } from './quota_record.js';
 import type { Background } from './scan.js';
 import { BATCH_INODES, collect } from './scan.js';
 import type { CatalogueState, StateFiles } from './state.js';
@@ -149,11 +151,11 @@ async function putOnAny(d: CatalogueDeps, { id, bytes }: Finished, errors: strin
 }
 
 function scopeOf(state: CatalogueState, timeline: Timeline | undefined):
-Pick<PartHeader, 'base' | 'partial' | 'deferred' | 'origin'> {
+Pick<PartHeader, 'base' | 'partial' | 'deferred' | 'origin' | 'quota'> {
   const dirs = [...state.deferred.keys()];
   return { base: firstNeeded(state), ...state.sinceInit && { partial: true },
     ...dirs.length > 0 && { deferred: dirs.length > HEADER_DEFERRED_MAX ? [ROOT_INO] : dirs },
-    ...timeline && { origin: timeline.origin } };
+    ...timeline && { origin: timeline.origin }, ...state.quota && { quota: state.quota.part } };
 }
 
 /** They get the numbers from `state.next` on, and stamps before `nextMs`. */
@@ -212,12 +214,19 @@ interface Draft {
   planned: Interim[];
   isBackground: boolean;
   timeline: Timeline | undefined;
+  /** The quota rules, if this part has to record them. */
+  newRules: PresentRules | null;
+}
+
+function stateAfter({ after, newRules }: Draft, part: string): CatalogueState {
+  const quota = newRules === null ? lastingRecord(after) : { part, digest: newRules.digest };
+  return { ...after, quota };
 }
 
 /** Steps 2 and 3. @returns null if another writer was first */
 async function claim(d: CatalogueDeps, files: StateFiles, draft: Draft):
 Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null> {
-  const { state, after, collector, planned, isBackground, timeline } = draft;
+  const { state, collector, planned, isBackground, timeline, newRules } = draft;
   if (isBackground && (await files.read()).revision !== state.revision) return null;
   await collector.storeAdditions();
   const number = state.next + planned.length;
@@ -229,8 +238,8 @@ Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null>
   const id = partId(number, timeMs, d.random.bytes(8), timeline?.id);
   const claimed = await files.swap(state, { next: number + 1, timeMs, elapsedMs });
   if (claimed === null) return null;
-  const bytes = collector.part.finish(
-    { archive: d.archiveId, id, previous: state.head, ...scopeOf(after, timeline) });
+  const bytes = collector.part.finish({ archive: d.archiveId, id, previous: state.head,
+    ...scopeOf(stateAfter(draft, id), timeline), ...newRules && { quotaRules: newRules.rules } });
   for (const [i, part] of [...interim, { id, bytes }].entries()) {
     const entry = { ids: [part.id], timeMs, elapsedMs, size: part.bytes.length, confirmed: false,
       ...isBackground && part.id === id && { background: true as const } };
@@ -246,7 +255,8 @@ Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null>
 async function confirm(d: CatalogueDeps, files: StateFiles, draft: Draft, claimed: CatalogueState,
   head: string): Promise<boolean> {
   const { next, timeMs, elapsedMs } = claimed;
-  const confirmed = await files.swap(claimed, { ...draft.after, head, next, timeMs, elapsedMs });
+  const confirmed =
+    await files.swap(claimed, { ...stateAfter(draft, head), head, next, timeMs, elapsedMs });
   if (confirmed !== null) {
     await confirmHead(d, files, confirmed);
     await draft.collector.storeRemovals();
@@ -279,7 +289,9 @@ Promise<PartOutcome> {
   };
   const journal = await loadBatches(d.volume, options.limits, nowMs(d.clock));
   const collector = new Collector({ ...options, journal: journal.batches.flatMap((b) => b.lines) });
-  const after = await collect(d, state, collector, { lastSeq, firstKnown, background });
+  const rules = await presentRules(d.volume, d.log);
+  const isRequired = rules !== null && rules.digest !== state.quota?.digest;
+  const after = await collect(d, state, collector, { lastSeq, firstKnown, background, isRequired });
   if (after === null || background?.isWanted() === false) return VOID;
   const { lines } = collector.part;
   const changesNothing = after.base === state.base && after.scan?.ino === state.scan?.ino &&
@@ -291,8 +303,9 @@ Promise<PartOutcome> {
   const missed = planInterim(journal.batches, collector.journalled);
   // An interim part continues a usable chain.
   const planned = firstNeeded(state) === null ? [] : missed;
-  const draft =
-    { state, after, options, collector, planned, timeline, isBackground: background !== undefined };
+  const draft = { state, after, options, collector, planned, timeline,
+    isBackground: background !== undefined,
+    newRules: isRequired || lastingRecord(after) === null ? rules : null };
   const entered = await inTurn(() => claim(d, files, draft));
   if (entered === null) return VOID;
 

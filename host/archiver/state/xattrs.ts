@@ -287,7 +287,8 @@ export const ON_CATALOGUE = {
   state: family('arc.state.REVISION', 'archiver/catalogue/state.ts', {
     meaning: "the newest part and the catalogue's cursors; the highest revision counts. Optional: "
       + '`sinceInit` (the cursor of the changes during the first scan), `tally` (lines and parts '
-      + 'since the base), `deferred` (directories that are still to be listed)',
+      + 'since the base), `deferred` (directories that are still to be listed), `quota` (the '
+      + 'part that has the quota rules, and their digest)',
     ifLost: rewritten('a new base starts'),
   }),
   target: family('arc.target.NAME', 'archiver/catalogue/coverage.ts', {
