@@ -131,11 +131,6 @@ export class DatalessFiles implements AsyncDisposable {
     return line === undefined ? undefined : decodeLine(line) as InodeLine;
   }
 
-  /** Treats a file as if it had no archived version. */
-  rejectReplacement(ino: number): void {
-    this.unarchived.add(ino);
-  }
-
   /**
    * Removes the files without any archived version.
    * @param lost those whose data nothing else can have
@@ -173,7 +168,7 @@ export class DatalessFiles implements AsyncDisposable {
     const reported = new InoBitmap();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,
-      steps: () => this.steps((ino) => replaceable.has(ino) && !this.unarchived.has(ino)),
+      steps: () => this.steps((ino) => replaceable.has(ino)),
       async mayReplace(old, { newest, refusal, awaitsTarget }) {
         const file = await datalessFile(volume, (await old.inode()).ino);
         if (refusal !== null || awaitsTarget || file?.own.ino !== newest.ino) return false;

@@ -27,6 +27,7 @@ import { realFileSystem, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { moveRestored, restoreInPlace } from './in_place.js';
+import { RestoredPairs } from './journal_pairs.js';
 import { purgesAfter } from './later_purges.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { joinPath, selectListed, sortLosses } from './listed.js';
@@ -309,6 +310,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     new Holdings(recovery, [...purges, (id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   const volume = o.mount?.volume;
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
+  await using pairs = new RestoredPairs(recovery.spill, snapshot.chain.head.timeMs);
   await syncTree(recovery, {
     top, volume, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => joined(listed?.renamed.steps(),
@@ -316,12 +318,15 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     ...listed && { substitutes },
+    onOtherState: (leaf, place) => pairs.add(leaf, place),
     ...volume && { piecesOf: (segment) => storedPieces({ volume, tuning }, segment) },
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.
     awaitsThaw: o.to === undefined && removed.length > 0,
   });
+  // `recover` collects the losses, and its next step moves such journals to the quarantine.
+  if (recovery.effects.loss === undefined) await pairs.report(top, report);
   const finished = listed && volume && { listed: await finishListed(volume, top, listed, report) };
   if (finished !== undefined) await top.syncAll();
 

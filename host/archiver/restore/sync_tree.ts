@@ -74,7 +74,7 @@ export interface SyncOptions extends TreeRules {
   /** Runs when the versions are chosen, before the first change. */
   onPlanned?(): Promise<void>;
   /** Gets each name of a file that is refused, or is created in another version than its line's. */
-  onInexact?(item: Item): Promise<void>;
+  onInexact?(item: Item, leaf: Leaf): Promise<void>;
   /** With `isRepair`. */
   substitutes?: Substitutes;
 }
@@ -131,7 +131,7 @@ class TreeSync {
     for await (const { step, leaf } of this.entries()) {
       await owners?.noteLines(step.item.inode, leaf?.inode);
       if (leaf === null) await levels.follow(step);
-      else if (isInexact(leaf)) await this.o.onInexact?.(step.item);
+      else if (isInexact(leaf)) await this.o.onInexact?.(step.item, leaf);
       if (levels.current === null) continue;
 
       if (leaf !== null) {

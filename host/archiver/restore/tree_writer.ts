@@ -250,6 +250,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
     const isNewest = !isCopy && (source?.isNewest ?? likeness === 'newest');
     if (!isNewest) leaf.report(this.o.report, place);
+    if (!isNewest && (inode !== leaf.newest || (made !== null && level.existed))) {
+      await this.o.onOtherState?.(leaf, place);
+    }
     if (made !== null || this.o.isReplica === true) await finish(this.dest, file, place, inode);
     if (source === undefined && leaf.nlink > 1) {
       await this.addSource(leaf, place, (await file.inode()).ino, isNewest);

@@ -16,6 +16,7 @@ import type { InodeLine } from '../../catalogue/line.js';
 import { inoOfLine } from '../../catalogue/line.js';
 import type { Lineage } from '../../catalogue/lineage.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
+import { offsetOf } from '../../catalogue/positions.js';
 import { replay, validLines } from '../../catalogue/replay.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../../spill/sorter.js';
@@ -44,6 +45,12 @@ export function noteUnreadable(recovery: Recovery, { number }: ListedPart): void
   recovery.warn(`catalogue part ${number} is unreadable, so files that a lost file has `
     + 'replaced may stay deleted');
   recovery.mayBeStale = true;
+}
+
+/** The parts that lead to one, with the same numbering. */
+export function lineageOf({ history }: Recovery, head: ListedPart): Lineage {
+  return history.filter((part) =>
+    offsetOf(part) === offsetOf(head) && (part.number < head.number || part.id === head.id));
 }
 
 /** The stored rows are `INODE PART POSITION LINE`, without the spaces. */
@@ -98,6 +105,15 @@ export class History {
   constructor(private readonly recovery: Recovery, private readonly lineage: Lineage,
     private readonly tree: RecoveredTree) {
     this.parts = lineage.parts;
+  }
+
+  /** From the base of the last part before a time. */
+  static async since(recovery: Recovery, tree: RecoveredTree, timeMs: number): Promise<History> {
+    const lineage = lineageOf(recovery, tree.head);
+    const first = lineage.parts.findLast((part) => part.timeMs < timeMs);
+    const contents = first && await recovery.store.read(first, () => undefined);
+    const base = contents?.header.base ?? 0;
+    return new History(recovery, lineage.filter(({ number }) => number >= base), tree);
   }
 
   /** Each readable part, oldest first, with at least the lines of the selection. */

@@ -7,6 +7,9 @@
  *   4. no journal   the older files of its directory are recovered as they were at its last line
  *   5. no exposure  its directories have the permissions of that line
  *
+ * A file that comes back older can have had others merged into it. Those that were deleted in its
+ * directory are only named, because every growing log comes back older.
+ *
  * Invariant: every function is pure. Paths are relative, and have one character per byte.
  * Reasons: docs/decisions/0060-recovery-returns-replaced-files.md.
  */
@@ -51,6 +54,8 @@ export interface DeletionFacts {
    */
   name: 'free' | 'same' | 'taken' | 'rotated' | 'blocked';
   data: DataState;
+  /** It is outside `windows`, but in the directory and window of a file that comes back older. */
+  isOnlyBesideOlder: boolean;
   /** A directory above it was deleted too, and returns for the sake of a file with data. */
   isInReturningTree: boolean;
   /** It is one of the `stemsOf` a lost file, and was deleted in the window of that file. */
@@ -67,7 +72,7 @@ export interface DeletionFacts {
 /** Why a file that may have been replaced is only reported. */
 export type Obstacle = 'name' | 'unreachable' | 'older' | 'gap' | 'journal' | 'exposure';
 
-export type Verdict = 'return' | 'stay' | Obstacle;
+export type Verdict = 'return' | 'stay' | 'merged' | Obstacle;
 
 export const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
 
@@ -98,6 +103,12 @@ Period {
   return { fromMs, untilMs: Math.min(changedMs + WINDOW_MS, fromMs + DAY_MS) };
 }
 
+/** The time in which the changes that an older version lacks can have deleted other files. */
+export function windowOfOlder(latest: Parameters<typeof windowOf>[0], olderMtime: bigint): Period {
+  const { fromMs, untilMs } = windowOf(latest);
+  return { fromMs: Math.min(fromMs, Math.max(msOf(olderMtime), fromMs - DAY_MS)), untilMs };
+}
+
 /** One level above a lost file's directory, but not from one home directory to all others. */
 export function scopeOf(directory: string, uid: number | undefined, parentUid: number | undefined):
 string {
@@ -122,7 +133,8 @@ function isExposed(permissionsThen: PermissionChain, permissionsNow: PermissionC
 
 export function decide(facts: DeletionFacts): Verdict {
   const { data, name, permissionsThen, permissionsNow } = facts;
-  if (!isInWindow(facts) || name === 'same' || name === 'taken' || data === 'gone') return 'stay';
+  if (name === 'same' || name === 'taken' || data === 'gone') return 'stay';
+  if (!isInWindow(facts)) return facts.isOnlyBesideOlder && data !== 'none' ? 'merged' : 'stay';
   // An empty file or a symlink is often a lock.
   if (data === 'none' && !facts.isInReturningTree) return 'stay';
 

@@ -1,5 +1,5 @@
 /**
- * Finds the inodes that may have lost a name during the windows of the lost files.
+ * Finds the inodes that may have lost a name during the windows of the lost and older files.
  *
  * Invariants
  *   - the result can have too many inodes, and `deletions.ts` decides from their lines
@@ -12,7 +12,6 @@ import type { Lineage } from '../../catalogue/lineage.js';
 import type { PartHeader } from '../../catalogue/part.js';
 import { numberOfId } from '../../catalogue/part.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
-import { offsetOf } from '../../catalogue/positions.js';
 import { validLines } from '../../catalogue/replay.js';
 import type { Namespace } from '../../catalogue/snapshot.js';
 import type { Recovery } from '../../restore/recovery.js';
@@ -21,7 +20,7 @@ import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import type { Volume } from '../../volume/volume.js';
 import { ROOT_INO } from '../../volume/volume.js';
-import { noteUnreadable } from './history.js';
+import { lineageOf, noteUnreadable } from './history.js';
 import type { RecoveredTree } from './recovered_tree.js';
 import type { Period } from './rule.js';
 import { isInWindow } from './rule.js';
@@ -125,10 +124,10 @@ async function compareDirectory(volume: Volume, snapshot: Namespace, dir: number
   }
 }
 
-async function addFromVolume(volume: Volume, snapshot: Namespace, scopes: InoBitmap,
+async function addFromVolume(volume: Volume, snapshot: Namespace, windows: Windows,
   inodes: InoBitmap): Promise<void> {
   const visited = new InoBitmap();
-  for (let level = scopes; level.size > 0;) {
+  for (let level = windows.scopes; level.size > 0;) {
     const below = new InoBitmap();
     for (const dir of level) {
       if (visited.has(dir)) continue;
@@ -137,16 +136,19 @@ async function addFromVolume(volume: Volume, snapshot: Namespace, scopes: InoBit
     }
     level = below;
   }
+
+  for (const dir of windows.olderDirectories) {
+    if (!visited.has(dir)) await compareDirectory(volume, snapshot, dir, inodes, new InoBitmap());
+  }
 }
 
 export async function findUnlinked(recovery: Recovery, { volume, head, ahead }: RecoveredTree,
   windows: Windows): Promise<Unlinked> {
-  const lineage = recovery.history.filter((part) =>
-    offsetOf(part) === offsetOf(head) && (part.number < head.number || part.id === head.id));
+  const lineage = lineageOf(recovery, head);
 
   const inodes = new InoBitmap();
   const base = await addFromParts(recovery, lineage.parts, windows.all, inodes);
-  if (ahead !== null) await addFromVolume(volume, ahead.snapshot, windows.scopes, inodes);
+  if (ahead !== null) await addFromVolume(volume, ahead.snapshot, windows, inodes);
 
   return { inodes, lineage: lineage.filter(({ number }) => number >= base) };
 }

@@ -1,6 +1,6 @@
 /**
  * The lost files of a recovery, reduced to what `rule.ts` needs: their windows by scope and
- * by stem.
+ * by stem. The files that come back older have windows by directory.
  *
  * Invariants
  *   - all files are added before `seal`, and all queries come after it
@@ -17,7 +17,7 @@ import { SpillTable } from '../../spill/spill_table.js';
 import type { Volume } from '../../volume/volume.js';
 import { bytesOf, lineAt } from './recovered_tree.js';
 import type { Period } from './rule.js';
-import { parentOf, scopeOf, stemsOf, windowOf } from './rule.js';
+import { parentOf, scopeOf, stemsOf, windowOf, windowOfOlder } from './rule.js';
 
 const CACHED_DIRECTORIES = 10_000;
 
@@ -38,13 +38,18 @@ const parseRow = (row: string): [Period, string] =>
 /** No scope ends with a slash. */
 const stemKey = (stem: string): string => `${stem}/`;
 
+/** No scope or path begins with a slash. */
+const olderKey = (directory: string): string => `/${directory}`;
+
 export class Windows implements AsyncDisposable {
   /** The windows of all scopes: ascending and disjoint. */
   readonly all: Period[] = [];
   /** The scopes, by their inode numbers in the volume. */
   readonly scopes = new InoBitmap();
+  /** The same for the directories of the older files. */
+  readonly olderDirectories = new InoBitmap();
   private readonly added: SpillTable;
-  /** By scope, and by `stemKey`. */
+  /** By scope, by `stemKey` and by `olderKey`. */
   private readonly byKey: SpillMap<Period[]>;
   private readonly cached = new BoundedCache<string, Promise<Period[]>>(CACHED_DIRECTORIES);
   private readonly place: ReturnType<typeof compileRules>;
@@ -66,6 +71,11 @@ export class Windows implements AsyncDisposable {
     await this.added.add(rowOf(windowOf(inode), path));
   }
 
+  /** For each name of a file that comes back in the version with that mtime. */
+  async addOlder(latest: LostInode, path: string, mtime: bigint): Promise<void> {
+    await this.added.add(rowOf(windowOfOlder(latest, mtime), olderKey(parentOf(path))));
+  }
+
   /** @param volume has the directories of the lost files by now */
   async seal(volume: Volume): Promise<void> {
     await using rows = new SpillTable(this.recovery.spill);
@@ -75,8 +85,11 @@ export class Windows implements AsyncDisposable {
       append(this.all, window);
 
       const directory = parentOf(path);
-      const scope = await scopes.getOrCompute(directory, () => this.findScope(volume, directory));
-      for (const key of [scope, ...stemsOf(path).map(stemKey)]) {
+      const keys = path.startsWith('/') ? [path] : [
+        await scopes.getOrCompute(directory, () => this.findScope(volume, directory)),
+        ...stemsOf(path).map(stemKey),
+      ];
+      for (const key of keys) {
         await rows.add(`${bytesOf(key).toString('hex')} ${rowOf(window, key)}`);
       }
     }
@@ -87,6 +100,9 @@ export class Windows implements AsyncDisposable {
       if (open?.key !== key) {
         if (open !== undefined) await this.byKey.set(open.key, open.windows);
         open = { key, windows: [] };
+
+        const directory = key.startsWith('/') ? await lineAt(volume, key.slice(1)) : null;
+        if (directory !== null) this.olderDirectories.add(directory.ino);
       }
       append(open.windows, window);
     }
@@ -97,8 +113,7 @@ export class Windows implements AsyncDisposable {
   async covering(directory: string): Promise<Period[][]> {
     const found: Period[][] = [];
     for (let scope = directory; ; scope = parentOf(scope)) {
-      found.push(
-        await this.cached.getOrCompute(scope, async () => await this.byKey.get(scope) ?? []));
+      found.push(await this.cachedOf(scope));
       if (scope === '') return found;
     }
   }
@@ -108,9 +123,18 @@ export class Windows implements AsyncDisposable {
     return await this.byKey.get(stemKey(path)) ?? [];
   }
 
+  /** The windows of the older files in a directory. */
+  ofOlder(directory: string): Promise<Period[]> {
+    return this.cachedOf(olderKey(directory));
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await this.added[Symbol.asyncDispose]();
     await this.byKey[Symbol.asyncDispose]();
+  }
+
+  private cachedOf(key: string): Promise<Period[]> {
+    return this.cached.getOrCompute(key, async () => await this.byKey.get(key) ?? []);
   }
 
   private async findScope(volume: Volume, directory: string): Promise<string> {
