@@ -52,6 +52,8 @@ const DESTRUCTIVE = new Map([['release', 'volume/'], ['punch', 'volume/'], ['del
 const MAY_DESTROY = ['reclaim/',
   // Wrappers of a target.
   'pool/target_pool.ts', 'codec/sealed_catalogue.ts',
+  // Offline blocks that read as zeros.
+  'stage/holes.ts',
   // A failed upload, by its writer.
   'store/objects.ts', 'catalogue/writer.ts',
   // Expired parts of the catalogue, and replaced tables of its index.

@@ -45,7 +45,7 @@ export function patched(s: Scene, path: string, patch: (file: Inode) => void): S
 
 /** A process in which one call fails for `path`, if it is opened while `isActive`. */
 export function failing(s: Scene, path: string,
-  call: 'stat' | 'read' | 'extents' | 'release' | 'stage' | 'getXattr', errno: ErrnoName,
+  call: 'stat' | 'read' | 'extents' | 'release' | 'stage' | 'punch' | 'getXattr', errno: ErrnoName,
   isActive = (): boolean => true): SimVolume {
   return patched(s, path, (file) => {
     if (!isActive()) return;

@@ -20,6 +20,7 @@ import { countBlocks } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
 
 const LARGE = 40_000;
+const SMALL_DEVICE_BYTES = 1 << 20;
 
 /** A process that runs `action` before its first call `op`. */
 function before(s: Scene, op: string, action: () => unknown): SimVolume {
@@ -78,7 +79,7 @@ void t.test('the first execve of a released program fails, and the agent stages 
   t.strictSame(s.offline('a'), []);
 });
 
-void t.test('offline blocks outside the segments are staged as zeros', async (t) => {
+void t.test('offline blocks outside the segments read as zeros', async (t) => {
   const s = await Scene.start(ONE + AT_ONCE);
   for (const offset of [0, 1 << 20]) await s.mount.write('a', bytesOf('a'), offset);
   const expected = await s.read('a');
@@ -86,6 +87,45 @@ void t.test('offline blocks outside the segments are staged as zeros', async (t)
   s.mount.find('a').blocks.set(100, { bytes: Buffer.alloc(4096, '!'), state: 'offline' });
   t.equal(await stage(s, 'a'), 'done');
   t.ok((await s.read('a')).equals(expected));
+});
+
+/** A sparse file that is larger than the data device, as a repair leaves it without its extents. */
+async function withOfflineHoles(): Promise<[Scene, Buffer]> {
+  const s = await Scene.start(ONE + AT_ONCE);
+  for (const offset of [0, 2 * SMALL_DEVICE_BYTES]) await s.mount.write('a', bytesOf('a'), offset);
+  const contents = await s.read('a');
+  await s.once();
+
+  s.cluster.capacityBytes = SMALL_DEVICE_BYTES;
+  const { blocks, size } = s.mount.find('a');
+  const bytes = Buffer.alloc(4096, '!');
+  for (let nr = 0; nr * 4096 < size; nr++) blocks.set(nr, { bytes, state: 'offline' });
+  return [s, contents];
+}
+
+void t.test('offline holes become holes again, whatever the apparent size', async (t) => {
+  for (const byReader of [false, true]) {
+    const [s, contents] = await withOfflineHoles();
+    if (byReader) startAgent(s, s.mount.volume());
+    else t.equal(await stage(s, 'a'), 'done');
+
+    t.ok((await s.read('a')).equals(contents));
+    t.ok(s.mount.find('a').blocks.size < 10, 'no zeros are written');
+  }
+});
+
+void t.test('a file that cannot get holes gets zeros, unless they cannot fit', async (t) => {
+  for (const errno of ['ENOTTY', 'EPERM'] as const) {
+    const [s, contents] = await withOfflineHoles();
+    const withoutPunch = (): SimVolume => failing(s, 'a', 'punch', errno);
+    t.equal(await stage(s, 'a', withoutPunch()), 'error');
+    t.equal(countBlocks(s.mount.find('a'), 'online'), 0, 'the device is not filled in vain');
+
+    const { blocks } = s.mount.find('a');
+    for (let nr = blocks.size - 10; nr >= 20; nr--) blocks.delete(nr);
+    t.equal(await stage(s, 'a', withoutPunch()), 'done');
+    t.ok((await s.read('a')).equals(contents));
+  }
 });
 
 void t.test('a partly staged segment is released only once it can be compared', async (t) => {

@@ -4,11 +4,15 @@
  */
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_EXTENT_TYPE, DIRENT_TYPE, DT_DIR, DT_FIFO, DT_REG,
-  FS_ZONE, INODE_TYPE, ROOT_INO, XATTR_TYPE } from '../../host/core/format.js';
+  FS_ZONE, INODE_TYPE, ROOT_INO, SEF_OFFLINE, SEF_UNWRITTEN, XATTR_TYPE }
+  from '../../host/core/format.js';
+import { readOfflineSuper } from '../../host/disk/super.js';
+import { num } from '../../host/tools/check/keys.js';
 import { MemoryBudget } from '../../host/tools/check/memory.js';
 import { anonymousStage } from '../../host/tools/rewrite/anonymous.js';
 import { rebuild } from '../../host/tools/rewrite/rewrite.js';
 import type { RebuildOptions } from '../../host/tools/rewrite/rewrite.js';
+import { openSource } from '../../host/tools/rewrite/source.js';
 import { FS_CASES } from '../tools/damage_fs.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import type { KeyMatch } from '../lib/damage.js';
@@ -189,6 +193,31 @@ await t.test('a block that was being staged stays offline when the volume shrink
   const { item } = new VolumeEditor(pair.meta, pair.data)
     .find({ ...itemOf(s.file, DATA_EXTENT_TYPE), second: 14n });
   t.strictSame(item.value, extentItem(s.file, 14, 1, 0, 1).value);
+});
+
+await t.test('a file that goes offline keeps its holes, if its extents are complete', async (t) => {
+  const ino = s.orphan + 1;
+  const extentsAfter = async (online: number): Promise<unknown> => {
+    const lost = editor.sb().totalDataBlocks;
+    const size = 100 * BLOCK_SM_SIZE;
+    const pair = edited(base, (v) => {
+      v.addItems(...inodeItems({ ino, mode: 0o100644, size, online, offline: 3 }, v.sb().seq),
+        ...linkItems(ROOT_INO, 'f', 50, ino, DT_REG),
+        extentItem(ino, 2, 2, lost, 0), extentItem(ino, 4, 3, 0, SEF_OFFLINE),
+        extentItem(ino, 20, 5, lost + 10, SEF_UNWRITTEN), extentItem(ino, 99, 1, lost + 20, 0));
+    });
+    await repaired(pair);
+
+    const { sb } = await readOfflineSuper(pair.meta);
+    return Array.from(openSource(pair.meta, sb).items,
+      ({ key, value }) => ({ key: key.slice(), flags: value[8] }))
+      .filter(({ key }) => key[26] === DATA_EXTENT_TYPE && num(viewOf(key), 0) === ino)
+      .map(({ key, flags }) => [num(viewOf(key), 8), num(viewOf(key), 16), flags]);
+  };
+
+  // The last block, the length and the flags.
+  t.strictSame(await extentsAfter(3), [[6, 5, SEF_OFFLINE], [99, 1, SEF_OFFLINE]]);
+  t.strictSame(await extentsAfter(4), [[99, 100, SEF_OFFLINE]], 'any hole can have had data');
 });
 
 await t.test('a rebuild of invalid items', async (t) => {

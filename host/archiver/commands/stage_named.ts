@@ -13,7 +13,7 @@ import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
 import { StageService, TOO_LARGE } from '../stage/stage.js';
-import { offlineBytesOf } from '../stage/stage_plan.js';
+import { bytesToStage, offlineBytesOf } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { Segment } from '../state/record.js';
 import { readRecords, recordFor } from '../state/record.js';
@@ -192,7 +192,8 @@ export class StageJob {
     await forEachLimit(batch, method.parallel, async (file) => {
       try {
         const { stat, record } = await method.view(file);
-        const bytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
+        const offlineBytes = bytesToStage(stat, record);
+        const bytes = stat.onlineBlocks * BLOCK_BYTES + offlineBytes;
         if (bytes > this.deviceBytes) throw errnoError('ENOSPC', TOO_LARGE);
         if (!inos.has(file.ino) && inos.size < KNOWN_FILES_MAX) {
           inos.add(file.ino);
@@ -201,7 +202,7 @@ export class StageJob {
         if (stat.offlineBlocks === 0) return;
         const { container = 0n, at = 0 } = record?.segments[0] ?? {};
         found.push({
-          offlineBytes: Math.min(stat.size, stat.offlineBlocks * BLOCK_BYTES),
+          offlineBytes: Math.min(stat.size, offlineBytes),
           segments: record?.segments ?? [],
           place: [container, at].map((n) => String(n).padStart(20, '0')).join(), ...file,
         });

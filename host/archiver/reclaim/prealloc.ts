@@ -1,15 +1,15 @@
 /**
  * Preallocated blocks: they occupy the data device, but count as neither online nor offline.
  *
- * Inside a released segment they become offline like its data. Elsewhere they become holes, because
- * staging would have to write them as zeros: a terabyte for a disk image with one megabyte of data.
+ * Inside a released segment they become offline like its data. Elsewhere they become holes, so
+ * that they do not count as offline data: a terabyte for a disk image with one megabyte of data.
  * Where holes cannot be made, they stay allocated.
  *
  * Invariant: a range becomes a hole only if it reads as zeros at the record's data version, which
- * both calls check. If it stays offline in between, staging fills it with zeros.
+ * both calls check. If it stays offline in between, staging makes it a hole or zeros.
  */
-import { asScoutfsError } from '../../observe/errors.js';
 import { totalLength } from '../format/segments.js';
+import { punch } from '../stage/holes.js';
 import { clip, uncovered } from '../stage/stage_plan.js';
 import type { FileRecord } from '../state/record.js';
 import type { Range } from '../targets/target.js';
@@ -17,8 +17,6 @@ import { unwrittenBytes } from '../volume/unwritten.js';
 import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
-/** Retention, or a module without PUNCH_OFFLINE. */
-const NO_HOLES = ['EPERM', 'ENOTTY'];
 /** Above this much online data, the estimate is not worth listing a file's extents. */
 const ESTIMATED_BYTES_MAX = 2 ** 30;
 
@@ -33,21 +31,6 @@ export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Pr
 export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
   const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
   return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
-}
-
-/**
- * Turns the offline blocks of a range into holes, up to the first allocated one.
- * @returns false if this file cannot get holes
- */
-async function punch(file: Inode, { offset, length }: Range, version: bigint): Promise<boolean> {
-  try {
-    await file.punch(offset, length, version);
-  } catch (e) {
-    const { errno } = asScoutfsError(e);
-    if (NO_HOLES.includes(errno)) return false;
-    if (errno !== 'EINVAL') throw e;
-  }
-  return true;
 }
 
 /**

@@ -9,6 +9,7 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
+import { totalLength } from '../format/segments.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { storedRun } from '../state/piece_hashes.js';
 import { isFatal } from '../stop.js';
@@ -23,6 +24,7 @@ import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
 import { clearStageFailures } from './failure_marks.js';
+import { punchGaps } from './holes.js';
 import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import type { StagePurpose } from './purpose.js';
@@ -30,7 +32,7 @@ import { PURPOSES, encodePurpose, isSpeculative } from './purpose.js';
 import { ReleaseTurns } from './release_turns.js';
 import { Remote } from './remote.js';
 import { Room } from './room.js';
-import type { Around, Need } from './stage_plan.js';
+import type { Around, Need, Plan } from './stage_plan.js';
 import {
   fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
   stillOffline, unlessNoSpace,
@@ -277,13 +279,23 @@ export class StageService {
   private async planOne(file: Inode, around?: Around): Promise<Planned> {
     if (file.posix.type !== 'file') return [];
     let isUnknown = false as boolean;
-    const plan = await planStage(this.ctx, file, (stat) => {
+    const planNow = (): Promise<Plan> => planStage(this.ctx, file, (stat) => {
       const record = this.ctx.mender.recordOf(file, stat);
       isUnknown = record === 'unknown';
       return typeof record === 'string' ? null : record;
     }, around);
-    if (plan.zeros.length > 0) await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
-    await stageZeros(file, plan);
+
+    let plan = await planNow();
+    const { gaps = [], version } = plan;
+    if (gaps.length > 0 && await punchGaps(file, gaps, version)) plan = await planNow();
+
+    if (plan.zeros.length > 0) {
+      const { totalBytes } = await this.ctx.volume.space();
+      if (totalLength(plan.zeros) > totalBytes) return { outcome: 'error', reason: TOO_LARGE };
+
+      await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
+      await stageZeros(file, plan);
+    }
     if (plan.needs !== null) return plan.needs;
     if ((await file.stat()).dataVersion !== plan.version) {
       await using again = await this.ctx.volume.open(file.ino);

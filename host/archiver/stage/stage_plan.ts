@@ -66,6 +66,8 @@ export interface Plan {
   needs: Need[] | null;
   /** offline ranges outside all segments, which read as zeros */
   zeros: Range[];
+  /** all ranges outside the segments, if some of them are offline and should be holes */
+  gaps?: Range[];
 }
 
 export function isNoSpace(e: unknown): boolean {
@@ -127,6 +129,12 @@ export function uncovered(segments: readonly Range[], size: number): Range[] {
     start = roundUpToBlock(offset + length);
     return range.length > 0 ? [range] : [];
   });
+}
+
+/** What staging allocates. A repair that has lost a file's extents makes its holes offline too. */
+export function bytesToStage({ offlineBlocks }: InodeStat, record: FileRecord | null): number {
+  const coveredBytes = record?.segments.reduce((sum, s) => sum + roundUpToBlock(s.length), 0);
+  return Math.min(offlineBlocks * BLOCK_BYTES, coveredBytes ?? Infinity);
 }
 
 /** At least the offline extents. The most common cases need no system call. */
@@ -210,10 +218,11 @@ export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: I
 
   const near = window === undefined ? extents
     : clip(extents, 'offline', window).map(asOffline);
-  return {
-    version, needs,
-    zeros: uncovered(record.segments, stat.size).flatMap((r) => clip(near, 'offline', r)),
-  };
+  const zeros = uncovered(record.segments, stat.size).flatMap((r) => clip(near, 'offline', r));
+  const lacksHoles =
+    zeros.length > 0 || bytesToStage(stat, record) < stat.offlineBlocks * BLOCK_BYTES;
+  const gaps = lacksHoles ? uncovered(record.segments, roundUpToBlock(stat.size)) : [];
+  return { version, needs, zeros, gaps };
 }
 
 export async function stageZeros(file: Inode, plan: Plan): Promise<void> {

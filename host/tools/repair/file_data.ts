@@ -25,6 +25,8 @@ import type { Plan, Trust } from './plan.js';
 const RANKS: Record<Trust, number> = { verified: 2, sameData: 1, suspect: 1, unverified: 1 };
 const SOUND = 3;
 
+type BlockRun = Pick<Extent, 'start' | 'len'>;
+
 export interface DataFacts {
   /** Data blocks that readable leaves map or list as free. */
   accounted: DataMap;
@@ -70,6 +72,30 @@ function areValid(extents: readonly Extent[], totalBlocks: number): boolean {
       && (flags & SEF_UNKNOWN) === 0 && (blkno === 0 ? flags === SEF_OFFLINE
       : blkno >= DATA_DEV_START_BLKNO && blkno + len <= totalBlocks);
   });
+}
+
+/**
+ * The runs of blocks that hold a file's data, online or offline. Unless its extents are certainly
+ * current and complete, that is the whole file, because a wrong hole would read as zeros.
+ */
+export function dataRuns({ trust }: Plan, node: Node, inode: Inode): BlockRun[] {
+  const fileBlocks = blocksOfSize(inode);
+  const extents = node.extents.map(extentOf);
+  const { online, offline } = countBlocks(extents);
+  const isKnown = !trust.has(node.ino) && areValid(extents, Infinity)
+    && online === inode.onlineBlocks && offline === inode.offlineBlocks;
+  if (!isKnown) return [{ start: 0, len: fileBlocks }];
+
+  const runs: BlockRun[] = [];
+  for (const { start, len: fullLen, flags } of extents) {
+    const len = Math.min(fullLen, fileBlocks - start);
+    if (len <= 0 || flags === SEF_UNWRITTEN) continue;
+
+    const last = runs.at(-1);
+    if (last !== undefined && last.start + last.len === start) last.len += len;
+    else runs.push({ start, len });
+  }
+  return runs;
 }
 
 /**

@@ -17,7 +17,7 @@ import { num } from '../check/keys.js';
 import { ACCESS_ACL, OTHERS, restrictAccess } from './access.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { currentRecords, hasArchivedBytes, isLedger } from './archived.js';
-import { blocksOfSize, countBlocks, isArchived, judgeData } from './file_data.js';
+import { blocksOfSize, countBlocks, dataRuns, isArchived, judgeData } from './file_data.js';
 import type { DataFacts } from './file_data.js';
 import { extentOf, inodeId, inodeValue } from './inode.js';
 import { ambiguous, removedInode } from './losses.js';
@@ -228,18 +228,23 @@ export class Settler {
       const { online, offline } = countBlocks(node.extents.map(extentOf));
       return { flags, onlineBlocks: online, offlineBlocks: offline };
     }
-    const len = blocksOfSize(inode);
-    const hadNoData = len === 0 || inode.onlineBlocks + inode.offlineBlocks === 0
+    const hadNoData = blocksOfSize(inode) === 0 || inode.onlineBlocks + inode.offlineBlocks === 0
       && countBlocks(node.extents.map(extentOf)).online === 0;
     if (!hadNoData && !isArchived(node, inode, this.o)) return null;
     for (const item of node.extents) edits.replace(item, undefined);
     if (hadNoData) return { flags, onlineBlocks: 0, offlineBlocks: 0 };
     const value = new Uint8Array(DataExtentVal.size);
     DataExtentVal.write(viewOf(value), 0, { blkno: 0, flags: SEF_OFFLINE });
-    const id = makeId(FS_ZONE, node.ino, DATA_EXTENT_TYPE, len - 1, len);
-    edits.set({ id, seq: edits.seq, value });
-    if (inode.onlineBlocks > 0 || inode.offlineBlocks !== len) losses.add(node.ino, 'offline');
-    return { flags, onlineBlocks: 0, offlineBlocks: len };
+    let offlineBlocks = 0;
+    for (const { start, len } of dataRuns(this.plan, node, inode)) {
+      const id = makeId(FS_ZONE, node.ino, DATA_EXTENT_TYPE, start + len - 1, len);
+      edits.set({ id, seq: edits.seq, value });
+      offlineBlocks += len;
+    }
+
+    const isChanged = inode.onlineBlocks > 0 || inode.offlineBlocks !== offlineBlocks;
+    if (isChanged) losses.add(node.ino, 'offline');
+    return { flags, onlineBlocks: 0, offlineBlocks };
   }
 
   /** Keeps users from reading blocks that may be another file's, without destroying any data. */
