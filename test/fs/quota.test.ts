@@ -105,6 +105,14 @@ async function makeErrno(m: FakeMount, name: string, dir = 1): Promise<string> {
   }).then(() => 'ok', (e: unknown) => asScoutfsError(e).errno);
 }
 
+void t.test('the mount of a recovery ignores limits', async (t) => {
+  for (const [isUnrestricted, result] of [[false, 'EDQUOT'], [true, 'ok']] as const) {
+    const m = mountWith([`1 ${UID},U,S 7,L,- 8,L,- I 10 -`], { isUnrestricted });
+    total(m, `${UID}.7.8`, 10);
+    t.equal(await makeErrno(m, 'f'), result);
+  }
+});
+
 void t.test('every kind of create is checked, and a rejected one leaves nothing', async (t) => {
   for (const seed of [1, 2, 3]) {
     const m = mountWith([`1 ${UID},U,S 7,L,- 8,L,- I 10 -`], { seed, waitChance: 0.1 });

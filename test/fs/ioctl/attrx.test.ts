@@ -111,6 +111,23 @@ t.test('retention', async (t) => {
   await f.f.write(0, Buffer.from('x'));
 });
 
+t.test('the mount of a recovery keeps the flag, but does not enforce it', async (t) => {
+  for (const [isUnrestricted, result] of [[false, 'EPERM'], [true, 'ok']] as const) {
+    const m = new FakeMount({ isUnrestricted });
+    const files = [await file(m, 'f'), await file(m, 'g'), await file(m, 'h')] as const;
+    for (const each of files) await each.setAttrX({ xMask: RETENTION, bits: 1n });
+    const [f] = files;
+
+    t.equal(await errno(f.f.write(0, Buffer.from('x'))), result, 'write');
+    t.equal(await f.setAttrX({ xMask: CTIME, ctimeSec: 5n }) || 'ok', result, 'SET_ATTR_X');
+    t.equal(await errno(m.run((op) => {
+      m.fs.rename(op, m.caller, 1, nameOf('f'), 1, nameOf('g'), 0);
+    })), result, 'rename');
+    t.equal(await errno(m.run((op) => { m.fs.unlink(op, m.caller, 1, nameOf('h')); })), result);
+    t.match(await get(f, RETENTION), { bits: 1n });
+  }
+});
+
 t.test('volumes of format version 1', async (t) => {
   const o: FakeOptions = { formatVersion: 1 };
   const f = await file(new FakeMount(o), 'f');
