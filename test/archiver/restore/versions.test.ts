@@ -4,12 +4,14 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { currentRecord } from '../../../host/archiver/catalogue/records.js';
 import { rangeIn } from '../../../host/archiver/store/fetch.js';
 import { objectName, readLedger } from '../../../host/archiver/state/ledger.js';
 import type { Segment } from '../../../host/archiver/state/record.js';
 import { CONFLICT, referenceName } from '../../../host/archiver/state/record.js';
 import type { Contents } from '../../../host/archiver/restore/contents.js';
 import { recordXattrs } from '../../../host/archiver/restore/contents.js';
+import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { DIR, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
 
@@ -74,6 +76,21 @@ t.test('a file gets its own earlier version, not the file that it has replaced',
   const restored = await a.restore('/', { targets: ['near'] });
   t.strictSame([findings(restored), a.files()],
     [['f newer_unreachable', 'f older unreachable'], { f: 'own' }]);
+});
+
+t.test('the same bytes under a higher data version give a file that can be staged', async (t) => {
+  const a = new Archive(t);
+  const [other, same] = await a.pack([a.near, a.far], 'diff', 'same');
+  const [own] = await a.pack([a.far], 'same');
+  a.part([file(2, [[1, 'f']], 3, 4, [recordOf(2, other), recordOf(3, same)])]);
+  a.part([deleted(2), file(3, [[1, 'f']], 2, 4, [recordOf(2, own)])]);
+
+  const rebuilt = await a.rebuild({ targets: ['near'] });
+  const { inode, contents } = rebuilt.leaves.get('f') as Leaf;
+  const xattrs = [...recordXattrs(contents as Contents, 9n)]
+    .map(([name, value]) => ({ name: Buffer.from(name), value }));
+  const staged = currentRecord({ ...inode, dataSeq: 9n, xattrs });
+  t.strictSame([findings(rebuilt), staged?.segments], [[], [same]]);
 });
 
 t.test('a file that never had a copy is named and not created', async (t) => {
