@@ -32,7 +32,7 @@ export interface PresentRules {
 const textOf = (rule: QuotaRule): string => quotaRuleText(rule).trim();
 
 /** In the syntax of `quota-list`. A volume of format 1 has none. */
-async function ruleTexts(volume: Volume): Promise<string[]> {
+export async function ruleTexts(volume: Volume): Promise<string[]> {
   const rules = await volume.quotaRules().catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
     return [];
