@@ -6,7 +6,7 @@
  */
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, realpathSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { dirname, join, relative } from 'node:path';
 import { parseExamples, scriptOf } from './doc_examples.js';
 import { skipWithoutFuse } from './mounted.js';
 import { programPath, repoDir, tempDir } from './shared.js';
@@ -66,23 +66,42 @@ export function skipWithoutHost(): false | string {
   return skipWithoutFuse() || (missing === undefined ? false : `no ${missing}`);
 }
 
+/** The environment of a host's script. */
+export const HOST_ENV = {
+  HOME: '/root', PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin',
+};
+
+/**
+ * Prepares a host that runs `script`. Its /scratch is `dir`/files.
+ * @param checkout has the program that the host knows as `scoutfs`
+ * @returns the arguments of unshare(1)
+ */
+export function prepareHost(dir: string, script: string, exposedDirs: readonly string[],
+  checkout = repoDir): string[] {
+  for (const name of ['root', 'files']) mkdirSync(join(dir, name), { recursive: true });
+  writeFileSync(join(dir, 'files', 'page.sh'), script);
+
+  const checkouts = [repoDir, checkout].flatMap((each) => [each, join(each, 'node_modules')]);
+  const exposed = [...checkouts, dirname(process.execPath), ...exposedDirs]
+    .map((path) => realpathSync(path))
+    // The overlay shows /usr already, and a package has to install into it.
+    .filter((path) => !/^\/usr\/(local\/)?bin$/.test(path));
+  const program = realpathSync(join(checkout, relative(repoDir, programPath('scoutfs'))));
+
+  return ['--mount', '--net', '--pid', '--fork', '--kill-child', '--propagation', 'private',
+    'bash', '-c', `exec 2>&1; ${HOST}`, 'bash', dir, process.execPath, program,
+    ...new Set(exposed)];
+}
+
 /** Runs the examples of a page. The namespaces end with the script, and so do its daemons. */
 export function runPage(markdown: string, exposedDirs: readonly string[] = [],
   timeoutMs = PAGE_TIMEOUT_MS): { status: number | null; output: string } {
   const { dir, remove } = tempDir('scoutfs-examples');
   try {
-    for (const name of ['root', 'files']) mkdirSync(join(dir, name));
-    writeFileSync(join(dir, 'files', 'page.sh'), PRELUDE + scriptOf(parseExamples(markdown)));
-    const exposed = [repoDir, join(repoDir, 'node_modules'), dirname(process.execPath),
-      ...exposedDirs].map((path) => realpathSync(path))
-      // The overlay shows /usr already, and a package has to install into it.
-      .filter((path) => !/^\/usr\/(local\/)?bin$/.test(path));
-    const r = spawnSync('unshare', ['--mount', '--net', '--pid', '--fork', '--kill-child',
-      '--propagation', 'private', 'bash', '-c', `exec 2>&1; ${HOST}`, 'bash', dir,
-      process.execPath, realpathSync(programPath('scoutfs')), ...exposed], {
+    const args = prepareHost(dir, PRELUDE + scriptOf(parseExamples(markdown)), exposedDirs);
+    const r = spawnSync('unshare', args, {
       encoding: 'utf8', timeout: timeoutMs, killSignal: 'SIGKILL',
-      stdio: ['ignore', 'pipe', 'pipe'],
-      env: { HOME: '/root', PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' },
+      stdio: ['ignore', 'pipe', 'pipe'], env: HOST_ENV,
     });
     const lines = `${r.stdout}${r.stderr}`.split('\n');
     const step = lines.filter((line) => line.startsWith('== line ')).pop() ?? 'before the examples';

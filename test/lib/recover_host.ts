@@ -178,7 +178,7 @@ export const skipWithoutRecoverHost = (): false | string =>
   skipWithoutHost() || skipWithout('setfattr');
 
 /** The directory of Garage's program and libraries, which the host has to show. */
-function garagePrefix(): string {
+export function garagePrefix(): string {
   const { stdout } = spawnSync('sh', ['-c', 'command -v garage'], { encoding: 'utf8' });
   return dirname(dirname(realpathSync(stdout.trim())));
 }

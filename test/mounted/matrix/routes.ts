@@ -1,0 +1,158 @@
+/**
+ * The routes by which the files of a site come back. The snippets have the functions of shell.ts,
+ * and $LATEST is a time after the last change.
+ */
+import { META_BLOCK_BYTES } from '../../lib/image_faults.js';
+import { DIR } from './shell.js';
+
+export interface Recovery {
+  name: string;
+  /** Runs before the site's last changes. */
+  prepare?: string;
+  /** Changes that are archived after the last good state, and that the recovery must leave out. */
+  attack?: string;
+  /** Runs when the volume is unmounted. */
+  disaster: string;
+  /** Of `scoutfs recover`. */
+  options?: string;
+  /** A part of the plan that shows that `recover` takes this route. */
+  plan: string;
+  /** What the manual asks for after the recovery. */
+  afterwards?: string;
+  /** The routes that follow when the site has lived on. Only the last one is a recovery. */
+  then: string[];
+  /** In CI, this route is only the second recovery of another one. */
+  beginsNightly?: true;
+}
+
+/** A route that shows the files in another place, or again in their own. */
+export interface Copy {
+  name: string;
+  /** Begins with the volume mounted. */
+  run: string;
+  /** Where the trees are afterwards. */
+  root: string;
+  end?: string;
+}
+
+const RANSOMWARE = `for f in $DIR/*/contents/*; do echo encrypted | tee $f >$f.ransom; done
+  rm -r $DIR/*/names; once`;
+
+/** Zeroes the btree leaves with the marked files of the kind `in-one-leaf`. */
+const CORRUPTION = `node --input-type=module -e '
+  (await import("${new URL('../../lib/image_faults.js', import.meta.url).href}"))
+    .zeroMetadata("/scratch/meta", "'$NEW-marker'", ${META_BLOCK_BYTES})'`;
+
+const DISCARD = 'scoutfs recover --discard --yes $DIR';
+
+export const RECOVERIES: readonly Recovery[] = [
+  {
+    name: 'dump on a new host',
+    prepare: 'dump',
+    disaster: 'blank meta data; lose_host',
+    plan: 'with all file data offline',
+    then: ['view', "users' view", 'data device lost'],
+  },
+  {
+    name: 'no dump',
+    disaster: 'blank meta data; doctor_advises_recover',
+    options: '--no-dump $SLOTS',
+    plan: 'Format /scratch/meta',
+    then: ['metadata device lost'],
+  },
+  {
+    name: 'rollback, catching up',
+    prepare: 'snapshot',
+    disaster: 'roll_back',
+    options: '--catch-up',
+    plan: 'The volume is older than its archive',
+    then: ['earlier time'],
+  },
+  {
+    name: 'repair',
+    disaster: CORRUPTION,
+    plan: 'The volume is corrupt',
+    then: ['rollback, keeping the state'],
+  },
+  {
+    name: 'data device lost',
+    disaster: 'blank data',
+    plan: 'The data device is lost',
+    then: ['no dump'],
+    beginsNightly: true,
+  },
+  {
+    name: 'metadata device lost',
+    prepare: 'dump',
+    disaster: 'blank meta',
+    plan: 'The metadata device is lost',
+    then: ['repair'],
+    beginsNightly: true,
+  },
+  {
+    name: 'earlier time',
+    attack: RANSOMWARE,
+    disaster: 'blank meta data',
+    options: '--at $LATEST $SLOTS',
+    plan: 'Later changes stay on the targets',
+    afterwards: DISCARD,
+    then: ['dump on a new host'],
+    beginsNightly: true,
+  },
+  {
+    name: 'rollback, keeping the state',
+    attack: `snapshot; ${RANSOMWARE}`,
+    disaster: 'roll_back',
+    options: '--keep-state',
+    plan: 'The volume is older than its archive',
+    afterwards: DISCARD,
+    then: ['rollback, catching up'],
+    beginsNightly: true,
+  },
+];
+
+export const COPIES: readonly Copy[] = [
+  {
+    name: 'restore to another file system',
+    run: 'exits 1 scoutfs archive restore --policy $KIT --to /scratch/restored /',
+    root: '/scratch/restored',
+  },
+  {
+    name: 'restore --released',
+    run: `cd $DIR; trees=$(ls); chattr -i */immutable-files/* */*/immutable
+      rm -r $trees; once
+      exits 1 scoutfs archive restore --released --at $LATEST $trees
+      scoutfs archive ls --offline $NEW/contents/kept | grep kept`,
+    root: DIR,
+  },
+  {
+    name: 'view',
+    run: 'mount_view',
+    root: '/mnt/view/latest',
+    end: 'umount $VIEW',
+  },
+  {
+    name: "users' view",
+    run: 'mount_view --users',
+    root: '/mnt/view/latest',
+    end: 'umount $VIEW',
+  },
+];
+
+/** The drill gives no files to compare, so its steps check what it prints. */
+export const DRILL = {
+  name: 'drill',
+  steps: {
+    'it runs beside the living site, and writes to no target': String.raw`
+      targets() { find /backup /scratch/tape -type f -printf '%p %s %T@\n' 2>&1 | sort; }
+      targets >/scratch/targets
+      exits 4 scoutfs recover --drill $KIT >/scratch/drill 2>&1 || { tail /scratch/drill; false; }
+      [ -d /scratch/tape ] || targets | diff /scratch/targets -`,
+    'it takes the route of recover': "grep -i 'roll.* forward' /scratch/drill | grep -v 'not roll'",
+    'it names the files that would come back older': String.raw`
+      grep -a "^loss.*$CHANGED/merged-increment/full" /scratch/drill`,
+    'files whose rule makes no copies are no loss': `cd $DIR; rm */no-copies/flagged
+      scoutfs archive resolve --keep disk */conflicts/early $CHANGED/conflicts/late
+      scoutfs archive copy .; once; scoutfs recover --drill $KIT`,
+  },
+};
