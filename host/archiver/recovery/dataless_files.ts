@@ -16,7 +16,7 @@ import { decodeLine, encodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import { decodeNames, encodeNames } from '../restore/item_text.js';
-import { reasonOf, reportOf } from '../restore/report.js';
+import { reportOf } from '../restore/report.js';
 import type { Steps } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
@@ -168,6 +168,7 @@ export class DatalessFiles implements AsyncDisposable {
     const reported = new InoBitmap();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,
+      refusals: this.tree.refusals,
       steps: () => this.steps((ino) => replaceable.has(ino)),
       async mayReplace(old, { newest, refusal, awaitsTarget }) {
         const file = await datalessFile(volume, (await old.inode()).ino);
@@ -207,7 +208,8 @@ export class DatalessFiles implements AsyncDisposable {
         if (isUnchanged) await parent.unlink(name);
       }).catch((e: unknown) => {
         rethrowIfFatal(e);
-        recovery.loss(`${pathText(path)}: cannot remove it: ${reasonOf(e)}; delete it yourself`);
+        const reason = this.tree.refusals.reasonOf(e);
+        recovery.loss(`${pathText(path)}: cannot remove it: ${reason}; delete it yourself`);
       });
     }
     return (await volume.paths(ino, 1)).length === 0;

@@ -96,7 +96,7 @@ function changedAttributes(a: InodeLine, b: InodeLine): string[] {
     .filter((name) => ours.get(name) !== theirs.get(name));
 }
 
-function mayHaveSameData(a: InodeLine, b: InodeLine): boolean {
+export function mayHaveSameData(a: InodeLine, b: InodeLine): boolean {
   const ours = currentRecord(a);
   const theirs = currentRecord(b);
   return ours === null || theirs === null || hasSameBytes(ours, theirs);
@@ -394,7 +394,9 @@ export class Difference {
   Promise<boolean> {
     if (was === null && !this.suspectsChanges) return false;
 
-    const changed = changedAttributes(own, theirs);
+    // On an ordinary mount, clearing the flag is how a roll-forward gets to change the file.
+    const changed = changedAttributes(own, theirs)
+      .filter((name) => name !== 'retention' || own.retention);
     const local = was === null ? changed : changedAttributes(own, was);
     return changed.some((name) => local.includes(name)) && await this.changeOf(own) !== 'none';
   }

@@ -28,8 +28,9 @@ import type { Holdings } from '../restore/holdings.js';
 import { joinPath } from '../restore/listed.js';
 import type { Recovery } from '../restore/recovery.js';
 import { atText } from '../restore/recovery.js';
+import type { Refusals } from '../restore/refusals.js';
 import type { Place, Report } from '../restore/report.js';
-import { Problem, namesOf, pathOf, reasonOf } from '../restore/report.js';
+import { Problem, namesOf, pathOf } from '../restore/report.js';
 import type { Item, Steps } from '../restore/steps.js';
 import { Levels } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
@@ -45,7 +46,7 @@ import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { provesDeletions } from './fork.js';
 import type { Difference } from './newer.js';
-import { asideSuffix, isSameInode } from './newer.js';
+import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
 import type { Quarantine } from './quarantine.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
@@ -58,6 +59,7 @@ export interface AdoptedTree {
   holdings: Holdings;
   pins: Pins;
   quarantine: Quarantine;
+  refusals: Refusals;
   /** Online blocks may differ from their records (`reused_blocks.ts`). */
   hasUncheckedBlocks: boolean;
 }
@@ -94,7 +96,7 @@ class RollForward {
     const topInode = await difference.rootInode();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: true, isReplica: true,
-      ...topInode && { topInode },
+      refusals: this.tree.refusals, ...topInode && { topInode },
       async *steps(): Steps {
         for await (const step of difference.steps()) {
           if (step.kind !== 'leaf' || difference.outdated.has(step.item.inode.ino)) yield step;
@@ -255,11 +257,15 @@ class RollForward {
   }
 
   /** The blocks of an earlier version can hold the later one, but its record would disown them. */
-  private async isOutdated(old: TreeFile, { inode, newest, refusal }: Leaf): Promise<boolean> {
+  private async isOutdated(old: TreeFile, { inode, newest, refusal, contents }: Leaf):
+  Promise<boolean> {
     if (inode !== newest || refusal !== null || typeOf(inode) !== 'file') return false;
 
     const own = await this.difference.lineOf((await old.inode()).ino);
-    const isEarlier = own !== null && (!isSameInode(own, inode) || own.version < inode.version);
+    if (own === null) return false;
+
+    const lacksRecord = contents?.conflict != null && !mayHaveSameData(own, inode);
+    const isEarlier = !isSameInode(own, inode) || own.version < inode.version || lacksRecord;
     return isEarlier && !await this.difference.isLocal(own);
   }
 
@@ -280,8 +286,18 @@ class RollForward {
     if (isSameInode(own, newest) && isOlder && !await this.isLost(own)) {
       throw new Problem('not_archived', 'kept, because the archive has only an older version');
     }
-    await this.preserve(old, own, place);
+    if (!await this.isSideOfConflict(own, leaf)) await this.preserve(old, own, place);
     return true;
+  }
+
+  /** Whether the archive has found the file's blocks to differ from their copy, and has both. */
+  private async isSideOfConflict(own: InodeLine, { inode, contents }: Leaf): Promise<boolean> {
+    const isSameVersion = isSameInode(own, inode) && own.version === inode.version;
+    if (contents?.conflict == null || !isSameVersion) return false;
+
+    const { ctx } = this.tree.pins;
+    await using file = await ctx.volume.open(BigInt(own.ino));
+    return file !== null && !await differsFrom(ctx, file, contents.record);
   }
 
   /** Whether the data of a file is neither on the data device nor on any target. */
@@ -313,7 +329,7 @@ class RollForward {
   private guarded<T>(place: Place, work: () => Promise<T>): Promise<T | null> {
     return work().catch((e: unknown) => {
       rethrowIfFatal(e);
-      this.report.problem(place, 'failed', reasonOf(e));
+      this.report.problem(place, 'failed', this.tree.refusals.reasonOf(e));
       return null;
     });
   }

@@ -82,8 +82,9 @@ export class Destination {
     const { report, holdings: { recovery }, userUid } = this.o;
     rethrowIfFatal(e, userUid === undefined ? FATAL : FATAL_FOR_USER);
     const isShown = e instanceof Problem || isPublic(asScoutfsError(e));
+    const reason = this.o.refusals?.reasonOf(e) ?? reasonOf(e);
     report.problem(place, e instanceof Problem ? e.kind : 'failed',
-      isShown ? reasonOf(e) : recovery.redaction.reason(reasonOf(e)));
+      isShown ? reason : recovery.redaction.reason(reason));
   }
 
   attempt(place: Place | null): Attempt {

@@ -74,7 +74,9 @@ Promise<Likeness> {
   }
   if (stat.size !== inode.size && stat.size !== leaf.newest.size) return 'different';
   await using existing = await ExistingFile.open(old, stat, dest.isScoutfs);
-  if (existing === null || (overwrite && await existing.hasConflict())) return 'different';
+  if (existing === null) return 'different';
+  const keepsConflict = dest.o.isReplica === true && contents?.conflict != null;
+  if (overwrite && await existing.hasConflict() !== keepsConflict) return 'different';
   // Another user can have prepared a file with these bytes, and hold it open for writing.
   const isPlanted = overwrite && !hasOwner(dest, stat, inode) &&
     !(existing.isOffline && existing.hasCrtimeOf(inode));

@@ -16,6 +16,7 @@
 import type { Submounts } from '../../env/os/submounts.js';
 import type { InodeLine } from '../catalogue/line.js';
 import type { FileRecord, Segment } from '../state/record.js';
+import { decodeConflict, recordName } from '../state/record.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Contents } from './contents.js';
 import { fillOffline } from './contents.js';
@@ -88,6 +89,14 @@ const isInexact = ({ inode, newest, refusal }: Leaf): boolean =>
   refusal !== null || inode !== newest;
 
 const isUnreadable = (e: unknown): boolean => e instanceof Problem && e.kind === 'failed';
+
+/** Only a released file can have both records, whatever its rule. Null if one lacks a copy. */
+async function asConflict(pins: Pins, contents: Contents, mark: Buffer): Promise<Contents | null> {
+  const { kept: names } = decodeConflict(mark);
+  const kept = contents.kept.filter((record) => names.includes(recordName(record)));
+  for (const record of [contents.record, ...kept]) if (!await pins.canPin(record)) return null;
+  return { ...contents, kept };
+}
 
 class TreeSync {
   private readonly reader: Reader;
@@ -207,8 +216,12 @@ class TreeSync {
   /** What a released file gets in a volume that is in use; null if it has to be online. */
   private async releasable({ inode, contents }: Leaf, place: Place): Promise<Contents | null> {
     const { data: pins } = this.o;
-    if (typeof pins === 'string' || contents?.conflict !== null ||
-      contents.record.inconsistentMs !== undefined) return null;
+    if (typeof pins === 'string' || contents === null) return null;
+    if (contents.conflict !== null) {
+      return isRecovery(this.o) ? await asConflict(pins, contents, contents.conflict) : null;
+    }
+    if (contents.record.inconsistentMs !== undefined) return null;
+
     const path = [...this.where.path, ...namesOf(place)].map((name) => name.toString('latin1'));
     const { copies, release } =
       pins.ctx.place({ ...inode, paths: [Buffer.from(path.join('/'), 'latin1')] });
@@ -251,13 +264,19 @@ class TreeSync {
       return contents !== null;
     }
     const released = isRetry ? null : await this.releasable(leaf, place);
+    if (released === null && contents?.conflict != null && isRecovery(this.o)) {
+      this.o.report.problem(place, 'failed', 'cannot keep its conflict, because one of the two '
+        + 'copies is out of reach; restore the earlier one with --at');
+    }
     // Another file system can be mounted below the destination.
     if (data === 'online' || released === null || (await file.inode()).dev !== this.where.dev) {
       await this.fillOnline(file, leaf);
       return false;
     }
     await fillOffline(file, inode, released);
-    if (!await data.pin(released.record)) throw new FillAgain();
+    for (const record of [released.record, ...released.kept]) {
+      if (!await data.pin(record)) throw new FillAgain();
+    }
     return true;
   }
 }
@@ -311,6 +330,7 @@ export async function syncTree(recovery: Recovery, options: SyncOptions): Promis
   const { data, holdings, top } = o;
   await using versions =
     new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');
+  versions.keepsConflicts = isRecovery(o);
   const totalBytes = await versions.plan(o.steps(), o.total);
   const progress = new SyncProgress(recovery.progress, o.report, o.total, totalBytes);
   await o.onPlanned?.();

@@ -10,6 +10,7 @@ import type { Segment } from '../state/record.js';
 import type { Volume } from '../volume/volume.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Holdings } from './holdings.js';
+import type { Refusals } from './refusals.js';
 import type { Place, Problem, Report } from './report.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import type { Leaf } from './versions.js';
@@ -28,6 +29,8 @@ export interface TreeRules {
   volume?: Volume | undefined;
   /** The new directories above a cold file stay unfinished, as after an interruption. */
   awaitsThaw?: boolean;
+  /** Explains and counts what retention or a quota refuses. */
+  refusals?: Refusals;
   /** The entries get their archived paths in the volume. */
   isInPlace?: boolean;
   /** The caller, unless that is root. It owns all new entries, and can correct only its own. */
