@@ -5,15 +5,17 @@
 import assert from 'node:assert/strict';
 import { hash } from 'node:crypto';
 import t from 'tap';
-import { openKitTargets } from '../../host/admin/operations/host.js';
 import { LossReport } from '../../host/admin/operations/loss_report.js';
 import type { ArchiveFacts } from '../../host/admin/recover/archive.js';
+import { chooseRoute } from '../../host/admin/recover/decision.js';
 import { runDrillChecks } from '../../host/admin/recover/drill_checks.js';
-import type { Recovery } from '../../host/archiver.js';
+import type { FileJournal } from '../../host/admin/recover/file_steps.js';
+import { orRefuse } from '../../host/admin/recover/survey.js';
 import { Context, purge, verifyDumps } from '../../host/archiver.js';
 import { DAY_MS, HOUR_MS } from '../../host/archiver/tuning.js';
 import { nightly } from '../lib/mounted.js';
 import { memoryScratch } from './catalogue/oracle.js';
+import { newestDump } from './forks/devices.js';
 import { hostOf } from './forks/host.js';
 import { KEEP_MS, realKit } from './forks/kit.js';
 import type { Effects } from './forks/process.js';
@@ -22,8 +24,9 @@ import * as product from './forks/product.js';
 import { beginRecovery, continueRecovery } from './forks/recover.js';
 import { startWorld } from './forks/starts.js';
 import { remove, write } from './forks/users.js';
-import type { World } from './forks/world.js';
+import { World } from './forks/world.js';
 import { MemoryTarget } from './memory_target.js';
+import { loadDump } from './sim_tree.js';
 
 const POINTS = nightly() ? Infinity : 16;
 
@@ -33,15 +36,33 @@ interface Drilled {
   requests: number;
 }
 
-/** Mounted tests cover loading it. */
-async function readNewestDump(recovery: Recovery, { dumps }: ArchiveFacts): Promise<string[]> {
-  const { unreadable } = await verifyDumps(recovery, dumps.slice(-1));
-  return unreadable.map(({ reason }) => reason);
+interface Options {
+  /** When the targets change from `before` to `after`: before that request, or at that step. */
+  point?: number | 'dump' | 'reading';
+  atMs?: number;
+  perTarget?: number;
+  /** The volume's backup serves as the dump. */
+  hasDump?: boolean;
 }
 
-/** @param point when the targets change from `before` to `after` */
-async function drill(before: World, after = before, point: number | 'dump' | 'reading' = 'reading',
-  atMs?: number, perTarget: number | null = null): Promise<Drilled> {
+function chooseForBlankDevices(archive: ArchiveFacts, { atMs, hasDump = false }: Options):
+FileJournal {
+  const blank = { path: 'image', contents: { kind: 'blank' } } as const;
+  const at = atMs === undefined ? null : { text: '', ms: atMs };
+  const hasOpenTips = archive.hasOpenTips && at === null;
+  const route = orRefuse(chooseRoute(
+    { meta: blank, data: blank, repair: null, standing: null, hasDump, hasOpenTips, knownFsids: [] },
+    { force: false, hasTime: at !== null }));
+
+  return {
+    route, at, hasOpenTips, head: archive.head, meta: 'image', phase: 'volume', startedMs: 0,
+    answers: { isOriginalGone: false, lostTargets: [], rollback: null },
+    isRestarted: false, doubtsData: false,
+  };
+}
+
+async function drill(before: World, after = before, o: Options = {}): Promise<Drilled> {
+  const { point = 'reading', atMs, perTarget = null } = o;
   const world = after.next();
   const show = ({ storages }: World): void => {
     for (const [name, storage] of storages) world.storage(name).copyFrom(storage, 'mirror');
@@ -49,7 +70,9 @@ async function drill(before: World, after = before, point: number | 'dump' | 're
   show(before);
 
   const kit = realKit(world.kit);
-  const report = new LossReport(null, { err: () => undefined });
+  const printed: string[] = [];
+  const report = new LossReport(null, { err: (line) => printed.push(line) });
+  const writes: string[] = [];
   let requests = 0;
 
   const { status, lines } = await runProcess(world, 'recover --drill', async (given) => {
@@ -57,7 +80,7 @@ async function drill(before: World, after = before, point: number | 'dump' | 're
       const target = given.openTarget(spec);
       assert(target instanceof MemoryTarget);
       target.onStep = async ({ op, key, phase }) => {
-        assert(op !== 'put' && op !== 'delete', 'a drill writes to no target');
+        if (!['get', 'list', 'stat', 'locate'].includes(op)) writes.push(`${op} ${key}`);
         if (phase === 'begin' && requests++ === point) show(after);
         if (point === 'dump' && op === 'get' && key.startsWith('d/')) show(after);
       };
@@ -65,19 +88,34 @@ async function drill(before: World, after = before, point: number | 'dump' | 're
     } };
 
     await runDrillChecks({
-      kit, report, kitPath: 'KIT', mount: '/mnt', dir: '/mnt', notes: [],
+      kit, report, atMs, kitPath: 'KIT', mount: '/mnt', dir: '/mnt', notes: [],
       withHost: ({ err }, use) => use(hostOf(effects, err)),
-      openTargets: () => openKitTargets(effects, kit, { atMs }),
-      testDump: readNewestDump,
-      async createVolume() { effects.volume = world.newVolume('drill').cluster.mount().volume(); },
-      print() { if (point === 'reading') show(after); },
+      recoveryEffects: () => effects,
+      async createVolume(recovery, archive) {
+        const { unreadable } = await verifyDumps(recovery, archive.dumps.slice(-1));
+        for (const { reason } of unreadable) report.add('failure', reason);
+
+        const journal = chooseForBlankDevices(archive, o);
+        const cluster = journal.route.volume === 'load'
+          ? loadDump(newestDump(world).cluster, { offline: true, clock: world.clock })
+          : world.newVolume('drill').cluster;
+        const { fsid } = cluster;
+        // As `load-metadata --copy` does.
+        if (journal.route.volume === 'load') Object.assign(cluster, { fsid: fsid + 1000n });
+
+        effects.volume = cluster.mount().volume();
+        return { journal, fsid, text: journal.route.volume };
+      },
+      print(line) { if (point === 'reading' && line.startsWith('Reading')) show(after); },
       isInterrupted: () => false,
     }, perTarget);
 
     if (report.hasFailures) return 1;
     return report.hasLosses ? 4 : 0;
   });
-  return { status, requests, text: [...lines, ...report.lines].join('\n') };
+
+  assert.deepEqual(writes, [], 'a drill writes to no target');
+  return { status, requests, text: [...lines, ...printed, ...report.notes].join('\n') };
 }
 
 async function changed(from: World, change: (world: World) => unknown, waitMs = 0): Promise<World> {
@@ -137,17 +175,62 @@ const CHANGES: readonly [title: string, after: World, deletedPrefix: string][] =
   ['catalogue parts expire', await afterSweeps(deleted, 4, 31 * DAY_MS), 'n/0'],
 ];
 
-const { requests } = await drill(start);
-assert(requests > 0);
-const stride = Math.max(1, Math.floor(requests / POINTS));
+/** The numbers of some requests of an undisturbed drill. */
+async function pointsOf(hasDump: boolean): Promise<number[]> {
+  const { status, requests, text } = await drill(start, start, { hasDump });
+  assert.equal(status, 0, text);
+  assert.match(text, hasDump ? /Route: load. Roll forward/ : /Route: mkfs. Rebuild/);
 
-for (const [title, after, prefix] of CHANGES) {
-  void t.test(`a drill passes while ${title}`, async (t) => {
-    t.ok(keysOnlyIn(start, after, prefix).length > 0, 'the owner has deleted something');
+  const stride = Math.max(1, Math.floor(requests / POINTS));
+  return Array.from({ length: Math.ceil(requests / stride) }, (_, i) => i * stride);
+}
 
-    for (let point = 0; point < requests; point += stride) {
-      const { status, text } = await drill(start, after, point);
-      t.equal(status, 0, `before request ${point}`, { text });
+const ROUTES = [
+  { name: 'a rebuild', hasDump: false, points: await pointsOf(false) },
+  { name: 'a dump', hasDump: true, points: await pointsOf(true) },
+];
+
+for (const { name, hasDump, points } of ROUTES) {
+  for (const [title, after, prefix] of CHANGES) {
+    void t.test(`a drill of ${name} passes while ${title}`, async (t) => {
+      t.ok(keysOnlyIn(start, after, prefix).length > 0, 'the owner has deleted something');
+
+      for (const point of points) {
+        const { status, text } = await drill(start, after, { point, hasDump });
+        t.equal(status, 0, `before request ${point}`, { text });
+      }
+    });
+  }
+
+  void t.test(`a drill of ${name} is not repeated while the owner only archives`, async (t) => {
+    const after = await changed(start, async (world) => {
+      remove(world, 'draft');
+      await write(world, 'later');
+    });
+
+    for (const point of points) {
+      const { status, text } = await drill(start, after, { point, hasDump });
+      t.strictSame([status, /repeats/.test(text)], [0, false], `before request ${point}`, { text });
+    }
+  });
+
+  void t.test(`a drill of ${name} fails for a missing copy that no sample reads`, async (t) => {
+    const olderThanDump = keysOnlyIn(start, new World(), 'c/').sort().slice(0, 1);
+
+    for (const lost of [keysOnlyIn(start, archived, 'c/'), olderThanDump]) {
+      const world = without(start, lost, ['near', 'far']);
+      t.match(await drill(world, world, { hasDump, perTarget: 0 }),
+        { status: 1, text: /failure: .* cannot get the archived version/ });
+    }
+  });
+
+  void t.test(`no repetition of ${name} hides a lost copy`, async (t) => {
+    const after = without(repacked, keysOnlyIn(start, archived, 'c/'));
+    const before = without(start, keysOnlyIn(start, archived, 'c/'));
+
+    for (const point of points) {
+      const { status } = await drill(before, after, { point, hasDump });
+      t.equal(status, 1, `before request ${point}`);
     }
   });
 }
@@ -161,8 +244,9 @@ async function withDump(day: number, contents = 'dump'): Promise<World> {
 
 void t.test('a drill passes while its dump expires, and fails for a corrupt one', async (t) => {
   const before = await withDump(10);
-  t.match(await drill(before, await withDump(11), 'dump'), { status: 0, text: /repeats/ });
-  t.match(await drill(before, await withDump(11, 'junk'), 'dump'), { status: 1 });
+  t.match(await drill(before, await withDump(11), { point: 'dump' }),
+    { status: 0, text: /repeats/ });
+  t.match(await drill(before, await withDump(11, 'junk'), { point: 'dump' }), { status: 1 });
 });
 
 void t.test('a drill fails for a copy that is lost while it runs', async (t) => {
@@ -181,23 +265,14 @@ void t.test('a drill fails for a copy that is lost while it runs', async (t) => 
   }
 });
 
-void t.test('no repetition of a step hides a lost copy', async (t) => {
-  const after = without(repacked, keysOnlyIn(start, archived, 'c/'));
-  const before = without(start, keysOnlyIn(start, archived, 'c/'));
-
-  for (let point = 0; point < requests; point += stride) {
-    t.match(await drill(before, after, point), { status: 1 }, `before request ${point}`);
-  }
-});
-
 void t.test('a drill of an earlier time needs only the files of that time', async (t) => {
   const purged = await changed(start, purging('alone'));
-  t.match(await drill(start, purged, 'reading', start.nowMs), { status: 1 });
-  t.match(await drill(start, purged, 'reading', start.nowMs, 0), { status: 1, text: /alone/ },
-    'also if only the sample of files shows the loss');
+  t.match(await drill(start, purged, { atMs: start.nowMs }), { status: 1 });
+  t.match(await drill(start, purged, { atMs: start.nowMs, perTarget: 0 }),
+    { status: 1, text: /alone/ }, 'also if only the sample of files shows the loss');
 
   const justExpired = without(deleted.next(KEEP_MS), keysOnlyIn(start, archived, 'c/'));
-  t.match(await drill(deleted, justExpired, 'reading', deleted.nowMs), { status: 0 });
+  t.match(await drill(deleted, justExpired, { atMs: deleted.nowMs }), { status: 0 });
 });
 
 async function recoveredAt(from: World, atMs: number): Promise<World> {

@@ -14,7 +14,7 @@ import type { Site } from './site.js';
 export interface BesideOwner {
   /** It verifies the state of an earlier time. */
   isPast: boolean;
-  /** The number of the catalogue part from which the volume was rebuilt. */
+  /** The number of the catalogue part from which the volume was recovered. */
   partNumber: number;
   /** Lists the targets again, for their newest catalogue. */
   withTargets(use: (recovery: Recovery) => Promise<void>): Promise<void>;

@@ -66,6 +66,14 @@ export class LossReport {
     if (kind !== 'note') this.print(kind === 'detail' ? printable(text) : line);
   }
 
+  /** For a report that is only printed, when its recovery starts again. */
+  clear(): void {
+    this.remembered.clear();
+    this.exempt = new InoBitmap();
+    this.hasLosses = false;
+    this.hasFailures = false;
+  }
+
   sync(): void {
     if (this.path === null || !fs.existsSync(this.path)) return;
     syncPath(this.path);

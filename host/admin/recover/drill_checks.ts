@@ -1,133 +1,156 @@
 /**
- * The checks of `scoutfs recover --drill`. They can take days, during which the owner expires,
- * repacks and purges what the drill has listed.
+ * The checks of `scoutfs recover --drill`: it runs the steps of a recovery onto two blank devices,
+ * and then reads the archive. That can take days, during which the owner archives, dumps, expires,
+ * repacks and purges.
  *
  * Invariants
  *   - all effects come from the `DrillRun`, so that a simulation can run these checks
+ *   - the targets are reached only through `drill_site.ts`
  *   - a failure is dropped only if a repetition passes, or the newest catalogue explains it
  */
-import type { Recovery } from '../../archiver.js';
-import { listDumps, rebuild, utcText, verifyCatalogue } from '../../archiver.js';
-import { counted } from '../../util/text.js';
+import type { Recovery, RecoveryEffects } from '../../archiver.js';
+import { FrozenCatalogue, listDumps, verifyParts } from '../../archiver.js';
+import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
-import { NO_OUTPUT } from '../operations/site.js';
 import { verifyTargets, verifyTree, withContextAt, withKitTargets } from '../operations/verify.js';
 import type { ArchiveFacts } from './archive.js';
 import { examineArchive } from './archive.js';
+import { drillEffects, drillSite } from './drill_site.js';
+import type { FileJournal } from './file_steps.js';
+import { planFileSteps } from './file_steps.js';
 
 const ATTEMPTS_MAX = 3;
+/** A drill has its own, larger verification, and never becomes the owner. */
+const OMITTED_STEPS = ['verify', 'takeover'];
+
+export interface DrillVolume {
+  journal: FileJournal;
+  /** That a real recovery would give it. */
+  fsid: bigint;
+  /** How it was made. */
+  text: string;
+}
 
 export interface DrillRun extends Site {
   kitPath: string;
-  /** Lists the targets again, with the kit's keys and the time of `--at`. */
-  openTargets(): Promise<Recovery>;
-  /** @returns the failures */
-  testDump(recovery: Recovery, archive: ArchiveFacts): Promise<string[]>;
-  /** Replaces the site's volume with an empty one. */
-  createVolume(recovery: Recovery): Promise<void>;
+  /** Of `--at`. */
+  atMs: number | undefined;
+  /** With the kit's keys. */
+  recoveryEffects(): RecoveryEffects;
+  /** Replaces the site's volume with the one that a recovery would create on two blank devices. */
+  createVolume(recovery: Recovery, archive: ArchiveFacts): Promise<DrillVolume>;
   print(line: string): void;
   /** Whether a signal has begun to remove the volume. */
   isInterrupted(): boolean;
 }
 
-interface Checked {
-  /** The number of the catalogue part that the check has used. */
-  partNumber: number;
-  failures: string[];
+interface Listing {
+  dumpNames: string[];
+  /** Changes before anything is deleted, because the owner first writes a part or a dump. */
+  text: string;
+  reachesAll: boolean;
 }
 
-type Check = (run: DrillRun, recovery: Recovery) => Promise<Checked>;
-
-/** The owner writes a part or a dump before it deletes anything. */
-async function listingOf(recovery: Recovery): Promise<string> {
-  const { dumps } = await listDumps(recovery);
-  return [...recovery.store.parts.map(({ id }) => id), ...dumps.map(({ name }) => name)].join();
+function openTargets(run: DrillRun, frozen: FrozenCatalogue | null): Promise<Recovery> {
+  return openKitTargets(drillEffects(run.recoveryEffects(), frozen), run.kit, { atMs: run.atMs });
 }
 
-async function hasChanged(run: DrillRun, listing: string): Promise<boolean> {
-  await using recovery = await run.openTargets();
-  return await listingOf(recovery) !== listing;
+async function listArchive(run: DrillRun): Promise<Listing> {
+  await using recovery = await openTargets(run, null);
+  const { parts, unreachable } = recovery.store;
+  const dumpNames = (await listDumps(recovery)).dumps.map(({ name }) => name);
+
+  const text = [...parts.map(({ id }) => id), ...dumpNames].join();
+  return { dumpNames, text, reachesAll: unreachable.length === 0 };
 }
 
-/** Repeats a check that has failed while the archive was changing. */
-async function runCheck(run: DrillRun, check: Check): Promise<Checked> {
-  for (let attempt = 1; ; attempt++) {
-    await using recovery = await run.openTargets();
-    const listing = await listingOf(recovery);
-    const [result] = await Promise.allSettled([check(run, recovery)]);
-    if (result.status === 'fulfilled' && result.value.failures.length === 0) return result.value;
-
-    const mayRepeat = attempt < ATTEMPTS_MAX && !run.report.hasFailures && !run.isInterrupted();
-    if (mayRepeat && await hasChanged(run, listing)) {
-      run.report.add('detail', 'the archive has changed during this step, so the drill repeats it');
-      continue;
-    }
-
-    if (result.status === 'rejected') throw result.reason;
-    for (const failure of result.value.failures) run.report.add('failure', failure);
-    return result.value;
-  }
-}
-
-async function checkAccessAndDump(run: DrillRun, recovery: Recovery): Promise<Checked> {
-  const { kit, kitPath, report } = run;
+async function examine({ kit, kitPath, report }: DrillRun, recovery: Recovery):
+Promise<ArchiveFacts> {
   const archive = await examineArchive(recovery,
     { kit, kitPath, allowGaps: false, isDrill: true, processes: undefined });
   for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);
   for (const name of archive.empty) report.add('failure', `target ${name} has no catalogue`);
-
-  const failures = [...archive.problems, ...await run.testDump(recovery, archive)];
-  return { partNumber: archive.head.number, failures };
-}
-
-async function checkRebuild(run: DrillRun, recovery: Recovery): Promise<Checked> {
-  const { kit, report } = run;
-  await run.createVolume(recovery);
+  for (const problem of archive.problems) report.add('failure', problem);
 
   recovery.acceptsKnownTips = true;
-  const { chain: { head }, openTips, report: files } =
-    await run.withHost(NO_OUTPUT, async (host) => {
-      await using top = await host.openRoot();
-      return await rebuild(recovery, host.volume, kit.text, top, { drill: true });
-    });
-  recovery.progress.stop();
+  await recovery.checkTips(archive);
+  if (recovery.status(0) !== 0) report.add('failure', 'the catalogue has the problems above');
 
-  const { counts, problemCount, unarchivedCount, olderCount, inconsistentCount } = files;
-  if (problemCount > unarchivedCount || recovery.status(0) !== 0) {
-    return { partNumber: head.number, failures: ['the rebuild has reported the problems above'] };
-  }
-
-  report.add('note',
-    `Rebuilt ${counted(counts.files, 'file')} from the catalogue of ${utcText(head.timeMs)}.`);
-  await verifyTree(run, head.id);
-
-  // A volume in use always has files that wait for their copy.
-  const inexact = unarchivedCount + olderCount + inconsistentCount;
-  if (inexact > 0) report.add('loss', `${counted(inexact, 'file')} would lack the latest contents`);
-
-  if (openTips.length > 0 && recovery.atMs === undefined) {
+  if (archive.hasOpenTips && recovery.atMs === undefined) {
     report.add('loss', 'the archive has changes that an earlier recovery or rollback has left out '
       + 'of the volume; a recovery would ask whether to apply them');
   }
-  return { partNumber: head.number, failures: [] };
+  return archive;
+}
+
+/** @param listing from before the catalogue is frozen, so that no dump knows a later part */
+async function createVolume(run: DrillRun, frozen: FrozenCatalogue, listing: Listing):
+Promise<DrillVolume> {
+  await using recovery = await openTargets(run, frozen);
+  const archive = await examine(run, recovery);
+  const dumps = archive.dumps.filter(({ name }) => listing.dumpNames.includes(name));
+  const volume = await run.createVolume(recovery, { ...archive, dumps });
+
+  // An unreachable target is a failure already, and the others are still worth testing.
+  volume.journal.answers.lostTargets = archive.unreachable;
+  return volume;
+}
+
+async function recoverFiles(run: DrillRun, listing: Listing): Promise<DrillVolume> {
+  const frozen = new FrozenCatalogue();
+  const volume = await createVolume(run, frozen, listing);
+  const { journal, fsid, text } = volume;
+  const site = drillSite(run, fsid, frozen);
+
+  const steps = planFileSteps({
+    ...site, journal, allowGaps: false, saveJournal: () => undefined, repairs: () => [],
+    ask: ({ fact }) => Promise.reject(new Error(`a drill cannot ask: ${fact}`)),
+  }, false).filter(({ name }) => !OMITTED_STEPS.includes(name));
+  run.report.add('note', `Route: ${[text, ...steps.map((step) => step.text)].join('. ')}.`);
+
+  for (const step of steps) {
+    run.print(step.text);
+    await step.run();
+  }
+  await verifyTree(site, journal.head.id);
+  return volume;
+}
+
+/** Repeats a recovery that has failed while the archive was changing. */
+async function recoverWithRetries(run: DrillRun): Promise<DrillVolume> {
+  for (let attempt = 1; ; attempt++) {
+    const listing = await listArchive(run);
+    const [result] = await Promise.allSettled([recoverFiles(run, listing)]);
+
+    const hasFailed = result.status === 'rejected' || run.report.hasFailures;
+    const mayRepeat = attempt < ATTEMPTS_MAX && listing.reachesAll && !run.isInterrupted();
+    if (hasFailed && mayRepeat && (await listArchive(run)).text !== listing.text) {
+      run.report.clear();
+      run.report.add('detail', 'the archive has changed meanwhile, so the drill repeats the '
+        + 'recovery; the lines above do not count');
+      continue;
+    }
+
+    if (result.status === 'rejected') throw result.reason;
+    return result.value;
+  }
 }
 
 /** @param perTarget how many containers to read from each target; null for all */
 export async function runDrillChecks(run: DrillRun, perTarget: number | null): Promise<void> {
-  await runCheck(run, checkAccessAndDump);
-  const { partNumber } = await runCheck(run, checkRebuild);
+  const { journal, fsid } = await recoverWithRetries(run);
 
   run.print('Reading the archived data');
-  await using recovery = await run.openTargets();
-  const { effects, effects: { codec }, atMs } = recovery;
-
-  await withContextAt(run, async (ctx) => {
-    await verifyTargets(run, ctx, perTarget, {
-      partNumber,
-      isPast: atMs !== undefined,
-      withTargets: (use) => withKitTargets(run, {}, (_, newest) => use(newest)),
+  const site = drillSite(run, fsid, null);
+  await withContextAt(site, async (ctx) => {
+    await verifyTargets(site, ctx, perTarget, {
+      partNumber: journal.head.number,
+      isPast: run.atMs !== undefined,
+      withTargets: (use) => withKitTargets(site, {}, (_, newest) => use(newest)),
     });
+
     // Each target alone must be enough.
-    for (const error of (await verifyCatalogue(ctx)).errors) run.report.add('failure', error);
-  }, { openTarget: (spec) => effects.openTarget(spec), ...codec && { codec } });
+    const { errors } = await verifyParts(await ctx.catalogue.list());
+    for (const error of errors) run.report.add('failure', error);
+  });
 }

@@ -188,9 +188,9 @@ export function portsInUse(isBoundOnly = false): number[] {
 }
 
 /** A port that neither a process nor an unmounted volume of this host uses. */
-export async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]):
-Promise<number> {
-  const taken = portsInUse();
+export async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[],
+  avoided: readonly number[] = []): Promise<number> {
+  const taken = [...portsInUse(), ...avoided];
   for (const entry of fstab.filter((e) => e.isScoutfs)) {
     const sb = await withDevice(env, forReading(metaDeviceOf(entry)), superOf).catch(() => null);
     taken.push(...configuredSlots(sb?.qconf.slots ?? []).map(({ port }) => port));
