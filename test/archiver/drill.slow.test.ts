@@ -179,7 +179,7 @@ const CHANGES: readonly [title: string, after: World, deletedPrefix: string][] =
 async function pointsOf(hasDump: boolean): Promise<number[]> {
   const { status, requests, text } = await drill(start, start, { hasDump });
   assert.equal(status, 0, text);
-  assert.match(text, hasDump ? /Route: load. Roll forward/ : /Route: mkfs. Rebuild/);
+  assert.match(text, hasDump ? /Route.*: load. Roll forward/ : /Route.*: mkfs. Rebuild/);
 
   const stride = Math.max(1, Math.floor(requests / POINTS));
   return Array.from({ length: Math.ceil(requests / stride) }, (_, i) => i * stride);

@@ -10,9 +10,14 @@ const skip = skipWithoutRecoverHost();
 t.test('a drill, and then the loss of both devices and the host', { skip }, async (t) => {
   passes(t, String.raw`
     history
-    fingerprint /backup >targets
-    recover 0 --drill $KIT; says 'A recovery would work'
-    fingerprint /backup | diff targets -
+    fingerprint /backup >targets; cp -a /backup before
+    scoutfs recover --drill $KIT >out 2>&1 &
+    until grep -q 'Roll forward' out; do kill -0 $!; sleep 0.01; done
+    # The drill's mount has another fsid than the live one.
+    [ $(sort -u /run/scoutfs/.mounts/*/fsid | wc -l) = 2 ]
+    wait $! || { cat out; false; }
+    says 'Route.*Load the dump.*Roll forward'; says 'Rolled forward'; says 'A recovery would work'
+    fingerprint /backup | diff targets -; diff -r before /backup
 
     lose_host
     recover 0 -n $KIT $NEW $DIR; says 'Load the dump'; says 'What will be lost'
@@ -23,6 +28,39 @@ t.test('a drill, and then the loss of both devices and the host', { skip }, asyn
     recover 3 $KIT $NEW $DIR
     same_files
     works /dev/newmeta /dev/newdata`);
+});
+
+t.test('files whose rule makes no copies are one note, and hide no loss', { skip }, async (t) => {
+  passes(t, String.raw`
+    echo 'targets: {near: {folder: /backup/near}}
+rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
+    TARGETS="--policy policy"; create
+    mkdir $DIR/a; for i in $(seq 20); do echo $i >$DIR/a/$i; done; ln $DIR/a/1 $DIR/a/link
+    archive; dump; echo more | tee -a $DIR/a/2 >$DIR/a/new; archive
+    has_note() { [ $(grep -c "data of $1 files whose rule makes no copies" $2) = 1 ]; }
+
+    recover 0 --drill $KIT; has_note 21 out; omits 'a/[0-9]'
+    echo uncatalogued >$DIR/a/last; scoutfs umount $DIR
+    cp -a /backup saved; cp --sparse=always /scratch/{meta,data} .
+    is_lossless() {
+      recover 3 $KIT "${'$'}{@:2}" $DIR; has_note $1 out; has_note $1 $CONFIG/recovery-*.txt
+      scoutfs umount $DIR; rm $CONFIG/recovery-*.txt
+      rm -r /backup/near; cp -a saved/near /backup; blank newmeta newdata
+      for d in meta data; do cp --sparse=always $d /scratch/$d; done
+    }
+    is_lossless 21 $NEW
+    is_lossless 21 $NEW --no-dump
+    is_lossless 21 --meta /dev/newmeta --data /dev/data
+    is_lossless 22 --meta /dev/meta --data /dev/newdata
+
+    # The gateway's flag keeps this file without a copy, although its rule makes one.
+    scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR
+    name=$DIR/$(printf 'scoutfs archive ls \351'); : >"$name"
+    setfattr -n scoutfs.hide.sam_flags -v 4 "$name"; echo data >"$name"
+    scoutfs archive run --once -p $DIR; dump
+    recover 4 --drill $KIT; says '^loss: scoutfs archive ls .xe9: '; omits 'a/[0-9]| -p '
+    scoutfs umount $DIR
+    recover 0 -n $KIT $NEW $DIR; says 'of 1 file without a copy'; says ' scoutfs archive ls .xe9$'`);
 });
 
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {

@@ -156,10 +156,12 @@ t.test('a kit from before a change of the targets', { skip }, async (t) => {
 
 t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
   passes(t, String.raw`
-    TARGETS="$TARGETS --encrypt"; create
-    # The drill's own data device has 1 GiB.
+    TARGETS="$TARGETS --encrypt"; create; dump
+    # The drill's own data device has 1 GiB, and a real roll-forward would put this file there.
+    scoutfs archive policy -p $DIR >policy; echo 'rules: [{copies: [near], release: never}]' >>policy
+    scoutfs archive policy --confirm -p $DIR policy; scoutfs archive kit -p $DIR $KIT
     head -c 1100M <(yes) >$DIR/large; archive
-    recover 0 --drill $KIT; says 'Read .*1[.]1 GiB'
+    recover 0 --drill $KIT; says 'Rolled forward'; says 'Read .*1[.]1 GiB'
     recover 0 --drill --sample 1 $KIT; says 'Read 1 container'
 
     sed '/AGE-SECRET-KEY/d; s/^sha256:.*/sha256: edited/' $KIT >keyless

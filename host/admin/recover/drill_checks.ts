@@ -106,7 +106,8 @@ async function recoverFiles(run: DrillRun, listing: Listing): Promise<DrillVolum
     ...site, journal, allowGaps: false, saveJournal: () => undefined, repairs: () => [],
     ask: ({ fact }) => Promise.reject(new Error(`a drill cannot ask: ${fact}`)),
   }, false).filter(({ name }) => !OMITTED_STEPS.includes(name));
-  run.report.add('note', `Route: ${[text, ...steps.map((step) => step.text)].join('. ')}.`);
+  const route = [text, ...steps.map((step) => step.text)].join('. ');
+  run.report.add('note', `Route, tested without writing to a target: ${route}.`);
 
   for (const step of steps) {
     run.print(step.text);

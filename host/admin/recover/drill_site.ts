@@ -56,6 +56,6 @@ export function drillSite(site: Site, fsid: bigint, frozen: FrozenCatalogue | nu
     };
   };
 
-  return { ...site,
+  return { ...site, isDrill: true,
     withHost: (output, use) => site.withHost(output, (host) => use(isolated(host))) };
 }

@@ -12,7 +12,9 @@ import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
+import type { Loss } from '../../tools/repair/losses.js';
 import { counted } from '../../util/text.js';
+import { exemptNote } from '../operations/loss_report.js';
 import { installKitStep } from '../setup/from_kit.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
@@ -25,11 +27,11 @@ import { removeJournal, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
 import { mountOptionLines, publish } from './publish.js';
 import { repairReportOf, repairReports } from './repair_losses.js';
-import type { Run } from './session.js';
+import type { Request, Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
 import { chooseFormat, formatLines } from './volume_format.js';
-import { checkUnchanged, createVolume, lossText, realLosses, saveLosses, setSlots }
+import { checkUnchanged, createVolume, lossText, realLosses, saveLosses, setSlots, withoutExempt }
   from './volume_steps.js';
 
 const EXAMPLE_LOSSES = 10;
@@ -45,8 +47,21 @@ function listed(title: string, count: number, examples: readonly string[]): stri
   return [title, ...[...examples, ...more].map((line) => `  ${line}`)];
 }
 
+function repairLossesOf({ repair, carried }: Survey): Loss[] {
+  return [repair, carried].flatMap((each) => (each === null ? [] : realLosses(each)));
+}
+
+/** @returns null unless the recovery gives up files whose rule makes no copies */
+export function expectedExempt({ kit }: Request, found: Survey): string | null {
+  const losses = repairLossesOf(found);
+  const count = overwrittenBy(found.journal.route).includes('meta') ? found.archive.exemptCount
+    : losses.length - withoutExempt(kit, losses).length;
+  return count === 0 ? null : exemptNote(count);
+}
+
 /** What the plan knows to be lost. The report has all files. */
-export function expectedLosses({ journal, archive, repair, carried, dump }: Survey): string[] {
+export function expectedLosses({ kit }: Request, found: Survey): string[] {
+  const { journal, archive, carried, dump } = found;
   const { route: { situation }, head, at, answers } = journal;
   const time = utcText(head.timeMs);
   const lines: string[] = [];
@@ -67,7 +82,7 @@ export function expectedLosses({ journal, archive, repair, carried, dump }: Surv
       examples.map(escapePath)));
   }
 
-  const losses = [repair, carried].flatMap((each) => (each === null ? [] : realLosses(each)));
+  const losses = withoutExempt(kit, repairLossesOf(found));
   lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
 
@@ -138,7 +153,7 @@ function beginJournal(run: Run, found: Survey): void {
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
   report.add('note', `${SITUATIONS[journal.route.situation]}.`);
-  for (const line of expectedLosses({ ...found, repair: null })) {
+  for (const line of expectedLosses(s, { ...found, repair: null })) {
     report.add('note', `Expected loss: ${line}`);
   }
   if (given !== undefined) report.add('loss', `an earlier repair lists its losses in ${given}`);
