@@ -8,8 +8,8 @@
 import { PART_PREFIX } from '../catalogue/part.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { locationOf } from '../policy/policy.js';
-import type { ObjectEntry, Target } from './target.js';
-import { TargetError } from './target.js';
+import type { ObjectEntry, Target } from '../targets/target.js';
+import { TargetError } from '../targets/target.js';
 
 export function readOnly(target: Target): Target {
   const { name, cold } = target;
