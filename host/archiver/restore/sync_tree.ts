@@ -102,18 +102,20 @@ class TreeSync {
   private readonly reader: Reader;
   private readonly writer: TreeWriter;
   private readonly tape: TapeFiles;
+  private readonly readsData: boolean;
 
   /** @param where of `top`: its device, and with pins its path in the volume */
   constructor(recovery: Recovery, private readonly versions: Versions,
     sources: SpillMap<LinkSource>,
     private readonly where: { isScoutfs: boolean; dev: bigint; ino: bigint; path: Buffer[] },
     private readonly o: SyncOptions, private readonly progress: SyncProgress) {
+    this.readsData = o.data !== 'offline' && recovery.effects.staysOffline !== true;
     this.reader = new Reader(recovery, o.holdings,
       (file, bytes) => { progress.wrote(file, bytes); });
     this.writer = new TreeWriter(o.top, where, {
       ...o, sources, parallel: typeof o.data === 'string' ? PARALLEL : PARALLEL_PINNED,
       fill: (file, leaf, place, isRetry) => this.fill(file, leaf, place, isRetry),
-      ...o.data !== 'offline' && recovery.policy.targets.some((spec) => spec.sequential) && {
+      ...this.readsData && recovery.policy.targets.some((spec) => spec.sequential) && {
         deferFile: async (level, leaf, place) => {
           const isDeferred =
             await this.releasable(leaf, place) === null && await this.tape.addFile(level, leaf);
@@ -164,7 +166,7 @@ class TreeSync {
   }
 
   private async *entries(): AsyncGenerator<Batch['entries'][number]> {
-    if (this.o.data === 'offline') {
+    if (!this.readsData) {
       for await (const step of this.o.steps()) {
         yield { step, leaf: step.kind === 'leaf' ? await this.versions.leafOf(step.item) : null };
       }
@@ -268,6 +270,11 @@ class TreeSync {
       this.o.report.problem(place, 'failed', 'cannot keep its conflict, because one of the two '
         + 'copies is out of reach; restore the earlier one with --at');
     }
+    if (released === null && !this.readsData) {
+      await fillOffline(file, inode, contents);
+      return contents !== null;
+    }
+
     // Another file system can be mounted below the destination.
     if (data === 'online' || released === null || (await file.inode()).dev !== this.where.dev) {
       await this.fillOnline(file, leaf);
