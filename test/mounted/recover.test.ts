@@ -1,13 +1,13 @@
 /**
- * `scoutfs recover` as docs/recover.md describes it: the cheapest situations. The nightly
- * recover_situations and recover_questions have the rest.
+ * `scoutfs recover` as docs/recover.md describes it: the cheapest special cases. The site matrix
+ * has the plain routes, and the nightly recover_situations and recover_questions the rest.
  */
 import t from 'tap';
 import { WITH_MOCK_BUCKET, passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const skip = skipWithoutRecoverHost();
 
-t.test('a drill, and then the loss of both devices and the host', { skip }, async (t) => {
+t.test('a drill has another fsid than the living volume, and changes no target', { skip }, async (t) => {
   passes(t, String.raw`
     history
     fingerprint /backup >targets; cp -a /backup before
@@ -17,17 +17,7 @@ t.test('a drill, and then the loss of both devices and the host', { skip }, asyn
     [ $(sort -u /run/scoutfs/.mounts/*/fsid | wc -l) = 2 ]
     wait $! || { cat out; false; }
     says 'Route.*Load the dump.*Roll forward'; says 'Rolled forward'; says 'A recovery would work'
-    fingerprint /backup | diff targets -; diff -r before /backup
-
-    lose_host
-    recover 0 -n $KIT $NEW $DIR; says 'Load the dump'; says 'What will be lost'
-    omits 'archive mount'
-    fingerprint /backup | diff targets -
-    [ ! -e $CONFIG ]; [ $(stat -c %b /scratch/newmeta) = 0 ]
-
-    recover 3 $KIT $NEW $DIR
-    same_files
-    works /dev/newmeta /dev/newdata`);
+    fingerprint /backup | diff targets -; diff -r before /backup`);
 });
 
 t.test('files whose rule makes no copies are one note, and hide no loss', { skip }, async (t) => {

@@ -1,6 +1,6 @@
 /**
- * Each situation of `scoutfs recover` ends equal to an independent manifest: with an encrypted
- * bucket and a directory, once without and once with kills. Also with tape, and with three members.
+ * Each situation of `scoutfs recover` ends equal to an independent manifest, although each step is
+ * killed once. The site matrix has the recoveries without kills.
  */
 import t from 'tap';
 import { skipWithoutGarage } from '../lib/garage.js';
@@ -45,16 +45,14 @@ const SITUATIONS: Record<string, { disaster: string; recover: string; devices: s
 };
 
 for (const [title, { disaster, recover, devices }] of Object.entries(SITUATIONS)) {
-  for (const command of ['recover', 'recover_with_kills']) {
-    t.test(`${title}: ${command}`, { skip: skip || skipWithoutGarage() }, async (t) => {
-      passes(t, `${WITH_BUCKET}
-        ${disaster}
-        ${command} ${recover}
-        same_files
-        scoutfs sync-log status ${devices} | grep 'is on'
-        works ${devices}`);
-    });
-  }
+  t.test(title, { skip: skip || skipWithoutGarage() }, async (t) => {
+    passes(t, `${WITH_BUCKET}
+      ${disaster}
+      recover_with_kills ${recover}
+      same_files
+      scoutfs sync-log status ${devices} | grep 'is on'
+      works ${devices}`);
+  });
 }
 
 t.test('a device that is smaller than its volume is not taken for lost', { skip }, async (t) => {
@@ -98,30 +96,4 @@ t.test('tape, after a clean stop of the owner', { skip }, async (t) => {
     recover 3 $KIT $NEW $DIR
     same_files
     works /dev/newmeta /dev/newdata`);
-});
-
-t.test('a volume with three members', { skip }, async (t) => {
-  passes(t, String.raw`
-    mkdir /mnt/{1,2}; POINTS=($DIR /mnt/1 /mnt/2)
-    mount_all() {
-      local pids=()
-      for nr in 0 1 2; do
-        scoutfs mount -o metadev_path=$1,quorum_slot_nr=$nr $2 ${'$'}{POINTS[nr]} & pids+=($!)
-      done
-      for pid in ${'$'}{pids[@]}; do wait $pid; done
-    }
-    unmount_all() { printf '%s\n' ${'$'}{POINTS[@]} | xargs -P 3 -n 1 scoutfs umount; }
-
-    scoutfs mkfs -Q 0,10.0.0.1,12345 -Q 1,10.0.0.2,12345 -Q 2,10.0.0.3,12345 /dev/meta /dev/data
-    mount_all /dev/meta /dev/data
-    echo 'targets: {near: {folder: /backup/near}}' >policy
-    scoutfs archive init -p $DIR policy; scoutfs archive kit -p $DIR $KIT
-    DIR=/mnt/1 early_files; archive; dump; DIR=/mnt/2 late_files; archive; remember
-    unmount_all; rm /scratch/meta
-
-    recover 0 $KIT --meta /dev/newmeta --data /dev/data $DIR; says 'mount it on all hosts'
-    mount_all /dev/newmeta /dev/data
-    DIR=/mnt/2 same_files
-    echo more >/mnt/1/more; scoutfs archive copy /mnt/1/more
-    unmount_all; scoutfs check -q /dev/newmeta /dev/data`);
 });

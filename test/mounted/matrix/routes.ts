@@ -143,15 +143,14 @@ export const COPIES: readonly Copy[] = [
 export const DRILL = {
   name: 'drill',
   steps: {
-    'it runs beside the living site, and writes to no target': String.raw`
-      targets() { find /backup /scratch/tape -type f -printf '%p %s %T@\n' 2>&1 | sort; }
-      targets >/scratch/targets
+    'a drill beside the living site, which writes to no target': `
+      fingerprint /backup >/scratch/targets
       exits 4 scoutfs recover --drill $KIT >/scratch/drill 2>&1 || { tail /scratch/drill; false; }
-      [ -d /scratch/tape ] || targets | diff /scratch/targets -`,
-    'it takes the route of recover': "grep -i 'roll.* forward' /scratch/drill | grep -v 'not roll'",
-    'it names the files that would come back older': String.raw`
+      fingerprint /backup | diff /scratch/targets -`,
+    'the search for its roll-forward of the dump': "grep 'Rolled forward' /scratch/drill",
+    'the search for a file that would come back older': `
       grep -a "^loss.*$CHANGED/merged-increment/full" /scratch/drill`,
-    'files whose rule makes no copies are no loss': `cd $DIR; rm */no-copies/flagged
+    'a drill in which only files with "copies: []" lack a copy': `cd $DIR; rm */no-copies/flagged
       scoutfs archive resolve --keep disk */conflicts/early $CHANGED/conflicts/late
       scoutfs archive copy .; once; scoutfs recover --drill $KIT`,
   },

@@ -36,6 +36,8 @@ const SAVE = `cd /.layers; find etc usr var backup ! -type c >/scratch/list
   tar -cf /scratch/site.tar --sparse --no-recursion -T /scratch/list \\
     -C / --recursion root scratch/{snapshot,meta,data}`;
 
+const FINGERPRINT = 'fingerprint /backup /etc/scoutfs /etc/fstab /scratch/{meta,data}';
+
 function rowOf<T extends { name: string }>(table: readonly T[], name: string): T {
   const row = table.find((each) => each.name === name);
   if (row === undefined) throw new Error(`no row has the name "${name}"`);
@@ -84,7 +86,11 @@ Promise<Facts> {
   const command = `scoutfs recover $KIT $DEVICES ${route.options ?? ''} $DIR`;
   strike(life, route, memory);
 
+  const before = shell.must(FINGERPRINT);
   const plan = shell.must(`${command} --dry-run`);
+  life.attempt('a dry run without effects', `diff <(echo "$BEFORE") <(${FINGERPRINT})`,
+    { BEFORE: before });
+
   const { status, output } = shell.run(`${command} --yes`);
   const reportPath = /The report is (\S+)/.exec(output)?.[1];
   if (reportPath === undefined) throw new Error(`${route.name}: ${output}`);

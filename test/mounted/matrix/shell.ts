@@ -63,6 +63,7 @@ inspect_database() (
   [[ $result = ok* ]] && echo $result rows || echo corrupt
 )
 
+fingerprint() { find "$@" -type f -printf '%p %s %T@\n' 2>&1 | sort; }
 blank() {
   for name; do truncate -s 0 /scratch/$name; done
   truncate -s 9G /scratch/meta; truncate -s 1G /scratch/data

@@ -1,13 +1,10 @@
 /**
  * The sites of the matrix. Every CI run has the first one, and the nightly run has all.
  */
-import { skipWithoutGarage } from '../../lib/garage.js';
-import { skipUnlessNightly } from '../../lib/mounted.js';
 import { WITH_BUCKET, WITH_TAPE, garagePrefix } from '../../lib/recover_host.js';
 
 export interface Site {
   name: string;
-  skip: () => false | string;
   /** Directories of this machine with programs that the site needs. */
   prefixes?: () => string[];
   /** The names of the targets. */
@@ -33,7 +30,7 @@ WRITER=$DIR SLOTS=
 `;
 
 /** The kinds of state are created and changed through another member than the observed one. */
-const CLUSTER = String.raw`
+const MEMBERS = String.raw`
 WRITER=/mnt/1 SLOTS="-Q 0,10.0.0.1,12345 -Q 1,10.0.0.2,12345 -Q 2,10.0.0.3,12345"
 set_up() {
   scoutfs mkfs -A $SLOTS /dev/meta /dev/data; start
@@ -56,49 +53,48 @@ lose_host() {
 }
 `;
 
-export const SITES: readonly Site[] = [
-  {
-    name: 'two directories',
-    skip: () => false,
-    copies: ['near', 'far'],
-    targets: `echo 'near: {folder: /backup/near}'
-      echo 'far: {folder: /backup/far, compress: gzip}'`,
-    functions: SINGLE_HOST,
-    recoveredStatus: 3,
-    isCopyable: true,
-  },
-  {
-    name: 'a cluster',
-    skip: skipUnlessNightly,
-    copies: ['near'],
-    targets: "echo 'near: {folder: /backup/near}'",
-    functions: CLUSTER,
-    recoveredStatus: 0,
-    isCopyable: true,
-  },
-  {
-    name: 'an encrypted bucket',
-    skip: () => skipUnlessNightly() || skipWithoutGarage(),
-    prefixes: () => [garagePrefix()],
-    copies: ['bucket'],
-    targets: `{ ${WITH_BUCKET}
-      mkdir -p /etc/scoutfs; age-keygen -o /etc/scoutfs/node.age; age-keygen -o /root/offline.age
-      install -m 600 $keys /etc/scoutfs/bucket.keys; } >/scratch/targets.log 2>&1
-      echo "bucket: {s3: '$url', region: $region, keys: /etc/scoutfs/bucket.keys," \\
-        "encrypt: [$(age-keygen -y /etc/scoutfs/node.age), $(age-keygen -y /root/offline.age)]," \\
-        "identity: /etc/scoutfs/node.age}"`,
-    functions: SINGLE_HOST,
-    recoveredStatus: 3,
-    isCopyable: false,
-  },
-  {
-    name: 'tape',
-    skip: skipUnlessNightly,
-    copies: ['tape'],
-    targets: `{ ${WITH_TAPE} } >/scratch/targets.log 2>&1
-      echo "tape: {command: $TAPE, sequential: true, dumps: {every: 1s, keep: 24}}"`,
-    functions: SINGLE_HOST + TAPE_HOST,
-    recoveredStatus: 3,
-    isCopyable: false,
-  },
-];
+export const DIRECTORIES: Site = {
+  name: 'two directories',
+  copies: ['near', 'far'],
+  targets: `echo 'near: {folder: /backup/near}'
+    echo 'far: {folder: /backup/far, compress: gzip}'`,
+  functions: SINGLE_HOST,
+  recoveredStatus: 3,
+  isCopyable: true,
+};
+
+export const CLUSTER: Site = {
+  name: 'a cluster',
+  copies: ['near'],
+  targets: "echo 'near: {folder: /backup/near}'",
+  functions: MEMBERS,
+  recoveredStatus: 0,
+  isCopyable: true,
+};
+
+export const BUCKET: Site = {
+  name: 'an encrypted bucket',
+  prefixes: () => [garagePrefix()],
+  copies: ['bucket'],
+  targets: `{ ${WITH_BUCKET}
+    mkdir -p /etc/scoutfs; age-keygen -o /etc/scoutfs/node.age; age-keygen -o /root/offline.age
+    install -m 600 $keys /etc/scoutfs/bucket.keys; } >/scratch/targets.log 2>&1
+    echo "bucket: {s3: '$url', region: $region, keys: /etc/scoutfs/bucket.keys," \\
+      "encrypt: [$(age-keygen -y /etc/scoutfs/node.age), $(age-keygen -y /root/offline.age)]," \\
+      "identity: /etc/scoutfs/node.age}"`,
+  functions: SINGLE_HOST,
+  recoveredStatus: 3,
+  isCopyable: false,
+};
+
+export const TAPE: Site = {
+  name: 'tape',
+  copies: ['tape'],
+  targets: `{ ${WITH_TAPE} } >/scratch/targets.log 2>&1
+    echo "tape: {command: $TAPE, sequential: true, dumps: {every: 1s, keep: 24}}"`,
+  functions: SINGLE_HOST + TAPE_HOST,
+  recoveredStatus: 3,
+  isCopyable: false,
+};
+
+export const SITES = [DIRECTORIES, CLUSTER, BUCKET, TAPE];
