@@ -24,6 +24,7 @@ import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
 import { joinPath } from '../restore/listed.js';
+import { withoutAgentChanges } from '../restore/recovered_pins.js';
 import { namesOf } from '../restore/report.js';
 import type { Item, Step, Steps } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
@@ -394,10 +395,12 @@ export class Difference {
   Promise<boolean> {
     if (was === null && !this.suspectsChanges) return false;
 
+    const differing = (other: InodeLine): string[] => changedAttributes(
+      withoutAgentChanges(own, this.ctx.now()), withoutAgentChanges(other, this.ctx.now()));
+
     // On an ordinary mount, clearing the flag is how a roll-forward gets to change the file.
-    const changed = changedAttributes(own, theirs)
-      .filter((name) => name !== 'retention' || own.retention);
-    const local = was === null ? changed : changedAttributes(own, was);
+    const changed = differing(theirs).filter((name) => name !== 'retention' || own.retention);
+    const local = was === null ? changed : differing(was);
     return changed.some((name) => local.includes(name)) && await this.changeOf(own) !== 'none';
   }
 

@@ -7,11 +7,13 @@
  *   - an entry exceeds every limit, so the user's next request counts the files again
  */
 import type { InodeLine, Xattr } from '../catalogue/line.js';
-import { endOfEntries, isPinName, withNext } from '../state/file_pins.js';
+import { PIN_REVOKED, decodePin, endOfEntries, isPinName, unexpired, withNext }
+  from '../state/file_pins.js';
 import { STATE } from '../state/keys.js';
 import { State } from '../state/state.js';
 import { ON_FILE } from '../state/xattrs.js';
 import { typeOf } from '../volume/file_type.js';
+import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, decodeFlags } from '../volume/gateway.js';
 import { withOpen } from '../volume/inode_batch.js';
 import type { Volume } from '../volume/volume.js';
 import type { TreeFile } from './tree.js';
@@ -29,6 +31,22 @@ Promise<InodeLine> {
   const next = await withOpen(volume, (await file.inode()).ino, endOfEntries) ?? 0n;
   return { ...inode, xattrs: inode.xattrs.map((xattr) =>
     (isPin(xattr) ? { name: xattr.name, value: withNext(xattr.value, next) } : xattr)) };
+}
+
+/** Leaves out the xattrs that an agent changes by itself when it stages or reviews pins. */
+export function withoutAgentChanges(inode: InodeLine, nowMs: number): InodeLine {
+  const xattrs = inode.xattrs.flatMap(({ name, value }) => {
+    const text = name.toString('latin1');
+    if (text === SAM_FLAGS) {
+      const flags = decodeFlags(value) & ~(STAGE_REQUESTED | STAGE_FAILED);
+      return flags === 0n ? [] : { name, value: Buffer.from(String(flags)) };
+    }
+
+    const isExpired = isPinName(text) && unexpired([decodePin(0, value)], nowMs).length === 0;
+    const isTransient = text === PIN_REVOKED || text.startsWith(ON_FILE.request.xattr);
+    return isExpired || isTransient ? [] : { name, value };
+  });
+  return { ...inode, xattrs };
 }
 
 export class PinOwners {

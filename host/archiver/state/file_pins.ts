@@ -33,7 +33,7 @@ export const pinName = (uid: number): string => `${PIN}${uid}`;
 export const isPinName = (name: string): boolean => name.startsWith(PIN);
 
 /** A malformed pin holds until it is removed. */
-function decodePin(uid: number, value: Buffer): FilePin {
+export function decodePin(uid: number, value: Buffer): FilePin {
   try {
     const { since, until, bytes, next, inherited } = decodeJson(value, PIN);
     return { uid, since: countOf(since, PIN), until: until === null ? null : countOf(until, PIN),

@@ -16,9 +16,13 @@ export const STAGE_FAILED = 2n;
 export const NO_ARCHIVE = 4n;
 
 /** An absent or malformed value counts as 0. */
-export async function readFlags(file: Inode): Promise<bigint> {
-  const text = (await file.getXattr(SAM_FLAGS))?.toString().trim() ?? '';
+export function decodeFlags(value: Buffer | null): bigint {
+  const text = value?.toString().trim() ?? '';
   return /^\d{1,20}$/.test(text) ? BigInt(text) : 0n;
+}
+
+export async function readFlags(file: Inode): Promise<bigint> {
+  return decodeFlags(await file.getXattr(SAM_FLAGS));
 }
 
 export async function changeFlags(file: Inode, set: bigint, clear: bigint): Promise<void> {

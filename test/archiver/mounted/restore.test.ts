@@ -70,6 +70,18 @@ t.test('restore', { skip }, async (t) => {
   t.strictSame(fs.readdirSync(rig.mnt).sort(), ['note', 'note.old', 'top']);
 });
 
+t.test('hidden xattrs of a symlink and a FIFO', { skip }, async (t) => {
+  const rig = await newRig(t);
+  const tag = 'scoutfs.hide.srch.tag';
+  sh(`ln -s a link; ln -s b plain; mkfifo fifo; setfattr -h -n ${tag} -v 1 link fifo`, rig.mnt);
+  rig.mustArchive('run', '--once');
+  sh(`rm link fifo; setfattr -h -n ${tag} -v 2 plain`, rig.mnt);
+
+  rig.mustArchive('restore', '--overwrite', 'link', 'fifo', 'plain');
+  t.equal(sh(`getfattr -h --only-values -n ${tag} link fifo plain 2>&1 | sort`, rig.mnt)
+    .replace(/plain: .*No such attribute\n/, '').trim(), '11');
+});
+
 t.test('many paths, older versions, and a target that is down', { skip }, async (t) => {
   const rig = await newRig(t);
   const [list, out] = [join(rig.dir, 'list'), join(rig.dir, 'out')];

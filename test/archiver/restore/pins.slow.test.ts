@@ -210,6 +210,33 @@ void t.test('a new rule with release: never stages its released files', async (t
   t.strictSame(s.offline('index', 'other'), ['other']);
 });
 
+void t.test('a file that the roll-forward writes has no reused blocks', async (t) => {
+  const s = await Scene.start(NEVER);
+  // A repair advances only the seq, so that a load leaves it far ahead of the inode numbers.
+  Object.assign(s.cluster, { lastSeq: s.cluster.nowNs() / 1000n });
+  await s.write('old');
+  await archive(s);
+  const dump = dumpOf(s);
+  await s.write('index');
+  await archive(s);
+
+  const mount = loadDump(dump).mount();
+  t.match(await adoptIn(s, mount, { rollForward: true }), { status: 0, named: ['created index'] });
+});
+
+void t.test('neither staging nor expiry conflicts with a later roll-forward', async (t) => {
+  const { s, dump } = await pinnedSite();
+  const mount = loadDump(dump, { offline: true }).mount();
+  await takeover(s, mount.volume());
+  await archive(s, mount);
+  await s.clock.advance(2 * HOUR_MS);
+  await archive(s, mount);
+  t.strictSame([pinsIn(mount), online(mount, ['rewritten'])], [[], ['rewritten']]);
+
+  t.match(await adoptIn(s, mount, { rollForward: true }), { status: 0, openTips: { length: 0 } });
+  t.equal(mount.find('rewritten').size, 'other contents'.length);
+});
+
 void t.test('hidden xattrs of symlinks', async (t) => {
   const links = ['kept', 'tagged', 'untagged'];
   const tagged = (mount: SimMount): string[] =>
