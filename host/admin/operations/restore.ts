@@ -7,7 +7,7 @@ import type {
 } from '../../archiver.js';
 import {
   AgentWatch, Context, DEFAULT_TUNING, Recovery, State, StateFiles, missingDrives, numberOfId,
-  parsePolicy, restore, unless, withDrives,
+  parsePolicy, restore, restoreRules, unless, withDrives,
 } from '../../archiver.js';
 import type { CatalogueFacts } from './catalogue_facts.js';
 import { catalogueFacts } from './catalogue_facts.js';
@@ -74,10 +74,26 @@ export function restoreLosses(host: ArchiveHost, losses: AsyncIterable<ListedLos
   { overwrite = false, isReleased = false, ...options }: LossOptions): Promise<RestoredFiles> {
   const { fileSystem, ...tree } = host.tree();
 
-  return withStoredTargets(host, options, (recovery, written) => restoreFiles(recovery, {
-    sources: [], losses, isList: true, to: undefined, overwrite,
-    released: isReleased ? host.effects() : undefined,
-    mount: { ...tree, volume: host.volume, written },
-    ...fileSystem && { fileSystem },
-  }));
+  let lacksRules = false;
+  async function* noted(): AsyncIterable<ListedLoss> {
+    for await (const loss of losses) {
+      lacksRules ||= loss.kind === 'quota';
+      yield loss;
+    }
+  }
+
+  return withStoredTargets(host, options, async (recovery, written) => {
+    const restored = await restoreFiles(recovery, {
+      sources: [], losses: noted(), isList: true, to: undefined, overwrite,
+      released: isReleased ? host.effects() : undefined,
+      mount: { ...tree, volume: host.volume, written },
+      ...fileSystem && { fileSystem },
+    });
+    if (!lacksRules) return restored;
+
+    await using snapshot = await recovery.load(restored.chain.head.id);
+    const problems = await restoreRules(recovery, host.volume, snapshot);
+    recovery.progress.stop();
+    return problems > 0 ? { ...restored, status: 1 } : restored;
+  });
 }

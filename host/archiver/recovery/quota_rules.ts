@@ -21,7 +21,7 @@ import { limitOf, ruleOf } from '../quota/accounts.js';
 import type { Recovery } from '../restore/recovery.js';
 import type { Volume } from '../volume/volume.js';
 
-interface RuleChanges {
+export interface RuleChanges {
   add: string[];
   remove: string[];
 }
@@ -33,7 +33,7 @@ const withoutLimit = (text: string): string =>
   quotaRuleText({ ...parseQuotaRule(text), limit: 0n });
 
 /** @returns null if the snapshot has the rules, or its volume could not have any */
-function unrecordedRulesText({ store }: Recovery, { quotaRules }: Snapshot): string | null {
+export function unrecordedRulesText({ store }: Recovery, { quotaRules }: Snapshot): string | null {
   const format = decodeFormat(ownerRecords(store)[0]?.format);
   if (quotaRules !== null || format?.version === 1) return null;
 
@@ -46,7 +46,7 @@ function unrecordedRulesText({ store }: Recovery, { quotaRules }: Snapshot): str
  * Changes nothing, and reports the rules in which the volume will still differ.
  * @param atFork empty if they are unknown; `own` if no administrator has had the volume since
  */
-async function compareRules(recovery: Recovery, volume: Volume, snapshot: Snapshot,
+export async function compareRules(recovery: Recovery, volume: Volume, snapshot: Snapshot,
   atFork: readonly string[] | 'own' = []): Promise<RuleChanges> {
   const unrecorded = unrecordedRulesText(recovery, snapshot);
   if (unrecorded !== null) recovery.warn(unrecorded);
@@ -80,7 +80,7 @@ async function deleteWithCopy(volume: Volume, rule: QuotaRule): Promise<void> {
 }
 
 /** Call it after the files are written, which the rules could refuse. @returns the problems */
-async function applyRules(recovery: Recovery, volume: Volume, { add, remove }: RuleChanges):
+export async function applyRules(recovery: Recovery, volume: Volume, { add, remove }: RuleChanges):
 Promise<number> {
   if (add.length + remove.length === 0) return 0;
 
