@@ -82,6 +82,13 @@ export function expectedLosses({ kit }: Request, found: Survey): string[] {
       examples.map(escapePath)));
   }
 
+  const needsRules = ['both_lost', 'metadata_lost'].includes(situation) ||
+    (situation === 'behind' && answers.rollback !== 'keep-state');
+  if (needsRules && archive.unrecordedRules !== null) {
+    const what = journal.route.files === 'rebuild' ? 'Any' : 'Later changes to';
+    lines.push(`${what} quota rules, because ${archive.unrecordedRules}.`);
+  }
+
   const losses = withoutExempt(kit, repairLossesOf(found));
   lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
