@@ -45,6 +45,10 @@ const CORRUPTION = `node --input-type=module -e '
 
 const DISCARD = 'scoutfs recover --discard --yes $DIR';
 
+/** Files without a copy have no checksum, so a rollback may have given them other files' data. */
+const ACCEPT_UNVERIFIED = String.raw`cd $DIR; scoutfs archive resolve --keep disk \
+  $(sed -nE 's|^loss: /?(.*): its blocks may have been reused.*|\1|p' $REPORT | sort -u)`;
+
 export const RECOVERIES: readonly Recovery[] = [
   {
     name: 'dump on a new host',
@@ -105,7 +109,7 @@ export const RECOVERIES: readonly Recovery[] = [
     disaster: 'roll_back',
     options: '--keep-state',
     plan: 'The volume is older than its archive',
-    afterwards: DISCARD,
+    afterwards: `${DISCARD}; ${ACCEPT_UNVERIFIED}`,
     then: ['rollback, catching up'],
     beginsNightly: true,
   },

@@ -99,6 +99,7 @@ Promise<Facts> {
   // Quarantined files count towards quotas until the administrator deletes them.
   shell.must('start');
   life.attempt('deleting the quarantine', 'rm -rf $DIR/.scoutfs-archive/quarantine');
+  life.attempt('the steps after the recovery', route.afterwards ?? '');
 
   // The first run finds the files that must be online, and the second one stages them.
   life.attempt('the agent', 'once; once');
@@ -114,7 +115,6 @@ Promise<Facts> {
   shell.must('rm -r $DIR/probe');
 
   useSite(life, memory);
-  life.attempt('the steps after the recovery', route.afterwards ?? '');
   record({ route: route.name, after, memory, facts,
     recovery: { plan, status, misdirected, report: fs.readFileSync(reportPath, 'latin1') },
     failures: life.takeFailures() });

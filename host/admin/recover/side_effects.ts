@@ -1,0 +1,25 @@
+/**
+ * What the plan of `scoutfs recover` says will differ afterwards, beside the losses that it knows.
+ *
+ * Invariant: whatever a route does not bring back as it was has a sentence here or among the
+ * losses. The site matrix (test/mounted/site_matrix.test.ts) compares them with real recoveries.
+ */
+import type { Journal } from './journal.js';
+
+export function sideEffects({ route: { situation, volume, files }, answers }: Journal): string[] {
+  const keepsFiles = situation === 'intact' ||
+    (situation === 'behind' && answers.rollback === 'keep-state');
+  if (keepsFiles) return [];
+
+  const lines = [
+    'Files that come from the archive are offline until they are read, unless they are pinned or '
+      + 'under "release: never".',
+    files === 'rebuild' ? 'All NFS file handles become stale, and "watch" cursors invalid.'
+      : 'The NFS file handles of files that are created again become stale.',
+    'A file whose latest contents have no copy gets its last archived version, or is absent.',
+    'A journal that may be from another time than its database goes to the quarantine.',
+    'Deleted files are put back if a lost file may have replaced them.',
+  ];
+  if (volume === 'repair') lines.push('The directories of restored files get a new mtime.');
+  return lines;
+}
