@@ -45,8 +45,8 @@ const GROUP_AND_OTHERS = 0o077;
 const SEEK_DATA = 3;
 const NO_HANDLE = 0;
 
-/** Any other failure is EIO. */
-const FAILURES: readonly ErrnoName[] = ['ESTALE', 'EOVERFLOW', 'ENAMETOOLONG'];
+/** Any other failure is EIO. After EOVERFLOW, `ls` would repeat its readdir indefinitely. */
+const FAILURES: readonly ErrnoName[] = ['ESTALE', 'ENAMETOOLONG'];
 const DATA_FAILURES: readonly ErrnoName[] = [...FAILURES, 'ENODATA', 'ENOMEDIUM'];
 
 export interface ViewOptions {

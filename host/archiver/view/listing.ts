@@ -98,7 +98,7 @@ export class Listing {
   private outOfReach: string | null = null;
 
   private constructor({ recovery, store, shares, resources }: ListingSource,
-    private readonly lasting: Lasting, earlier: Listing | undefined) {
+    readonly lasting: Lasting, earlier: Listing | undefined) {
     this.recovery = recovery;
     this.resources = resources;
     this.store = store.withReader((part) => Promise.resolve(this.contentsOf(part)));
@@ -154,10 +154,10 @@ export class Listing {
   }
 
   /** The upper bits of the inode numbers in a part's tree (`times_slots.ts`). */
-  slotOf({ id }: Pick<PartName, 'id'>): number {
-    const slot = this.slots.get(id);
-    if (slot === undefined) throw this.unlisted();
-    return slot;
+  slotOf({ id }: Pick<PartName, 'id'>, range = 0): number {
+    const partSlot = this.slots.get(id);
+    if (partSlot === undefined) throw this.unlisted();
+    return this.lasting.slots.claimRange(id, { partSlot, range });
   }
 
   /** @throws ESTALE if the part has expired, EIO if an unreachable target may have it */

@@ -9,6 +9,7 @@
  *            │ slot of a part 22 │ archived inode 42, or 0: its symlink  │
  *            ╘═══════════════════╧═══════════════════════════════════════╛
  *
+ * The slot also stands for the upper bits of the archived inode number (`times_slots.ts`).
  * SMB clients take `@GMT-` for a token, so the names of the symlinks lack it.
  *
  * Invariants
@@ -19,14 +20,16 @@
  */
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { assert, errnoError } from '../../observe/errors.js';
+import { parseLineRecord } from '../catalogue/index/records.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { ROOT_INO } from '../catalogue/line.js';
+import { ROOT_INO, inoOfLine } from '../catalogue/line.js';
 import type { PartName } from '../catalogue/part.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Listing } from './listing.js';
 import { TIME_PREFIX } from './times.js';
 import { SLOT_BITS } from './times_slots.js';
 import type { Tree } from './tree.js';
+import { lineRange } from './tree_records.js';
 
 /** The mount point. */
 export const TOP = 1n;
@@ -38,6 +41,7 @@ export const DIRECTORY_MODE = 0o040555;
 export const SYMLINK_MODE = 0o120777;
 
 const INO_BITS = 64 - SLOT_BITS;
+const RANGE_INOS = 2 ** INO_BITS;
 const SYMLINK_INO = 0;
 const NS_PER_MS = 1_000_000n;
 const STATE_NAME = Buffer.from(STATE_DIR);
@@ -56,11 +60,30 @@ export interface ViewNode {
 
 export const isOwnDirectory = (id: bigint): boolean => id === TOP || id === TIMES;
 
+const rangeOf = (ino: number): number => Math.floor(ino / RANGE_INOS);
+
 export function idOf(listing: Listing, part: PartName, ino: number): bigint {
-  if (ino >= 2 ** INO_BITS) {
-    throw errnoError('EOVERFLOW', `the inode number ${ino} has more than ${INO_BITS} bits`);
+  const slot = listing.slotOf(part, rangeOf(ino));
+  return (BigInt(slot) << BigInt(INO_BITS)) | BigInt(ino % RANGE_INOS);
+}
+
+/** After a restart, an NFS file handle can have a slot that no lookup has claimed again yet. */
+async function reclaim(listing: Listing, slot: number, lowBits: number): Promise<void> {
+  const candidates = new Map<number, PartName>();
+  for (const { partSlot, range } of listing.lasting.slots.earlierUsesOf(slot)) {
+    const part = listing.bySlot.get(partSlot);
+    if (part !== undefined) candidates.set(range * RANGE_INOS + lowBits, part);
   }
-  return (BigInt(listing.slotOf(part)) << BigInt(INO_BITS)) | BigInt(ino);
+  if (candidates.size === 0) return;
+
+  const ranges = [...candidates.keys()].map((ino) => lineRange(ino, 0));
+  for await (const [record] of listing.scan(ranges, 0)) {
+    if (record === undefined) continue;
+
+    const ino = inoOfLine(parseLineRecord(record).line) as number;
+    listing.slotOf(candidates.get(ino) as PartName, rangeOf(ino));
+    return;
+  }
 }
 
 export function symlinkIdOf(listing: Listing, part: PartName): bigint {
@@ -71,9 +94,9 @@ export function treeIdOf(listing: Listing, part: PartName): bigint {
   return idOf(listing, part, ROOT_INO);
 }
 
-/** After a restart, another part can have the slot of an NFS file handle. Ids end randomly. */
-export function generationOf({ id, part }: ViewNode): number {
-  return isOwnDirectory(id) ? 0 : parseInt(part.id.slice(-8), 16);
+/** After a restart, another part or range can have the slot of a file handle. Ids end randomly. */
+export function generationOf({ id, part, line }: ViewNode): number {
+  return isOwnDirectory(id) ? 0 : (parseInt(part.id.slice(-8), 16) + rangeOf(line.ino)) % 2 ** 32;
 }
 
 /** The name of a part's tree in `.at`. */
@@ -104,8 +127,13 @@ export async function nodeOf(listing: Listing, id: bigint): Promise<ViewNode> {
     return { id, listing, part, tree: null, line: ownLine(DIRECTORY_MODE, part) };
   }
 
-  const part = listing.partAt(Number(id >> BigInt(INO_BITS)));
-  const ino = Number(BigInt.asUintN(INO_BITS, id));
+  const slot = Number(id >> BigInt(INO_BITS));
+  const lowBits = Number(BigInt.asUintN(INO_BITS, id));
+  await reclaim(listing, slot, lowBits);
+
+  const { partSlot, range } = listing.lasting.slots.useOf(slot);
+  const part = listing.partAt(partSlot);
+  const ino = range * RANGE_INOS + lowBits;
   if (ino === SYMLINK_INO) {
     const target = `${TIMES_NAME}/${treeNameOf(listing, part)}`;
     return { id, listing, part, tree: null, line: ownLine(SYMLINK_MODE, part, target) };

@@ -2,12 +2,15 @@
  * The view's catalogue while the archive changes and fails: gaps, expiry, replaced and corrupt
  * tables, targets that come and go, and what a refresh costs.
  */
+import assert from 'node:assert/strict';
 import t from 'tap';
 import type { Test } from 'tap';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
+import { Directories } from '../../../host/archiver/view/directories.js';
 import type { HistoryOptions } from '../../../host/archiver/view/history.js';
 import { History } from '../../../host/archiver/view/history.js';
+import { childOf, generationOf, nodeOf, treeIdOf } from '../../../host/archiver/view/nodes.js';
 import { listedTimes, namesOf } from '../../../host/archiver/view/times.js';
 import { Slots } from '../../../host/archiver/view/times_slots.js';
 import type { Scratch } from '../../../host/env/scratch.js';
@@ -169,6 +172,41 @@ void t.test('a slot follows from the number, and never passes to another part', 
   t.strictSame(parts.map((each) => slots.claim(each)), claimed);
   t.equal(new Slots().claim(part(8)), claimed[3], 'after a restart');
   t.end();
+});
+
+void t.test('any inode number has a node id, which outlasts a restart', async (t) => {
+  // Each recovery continues at the time in microseconds. Some of these share their lower 42 bits.
+  const inos = [7, 2 ** 42 - 1, 2 ** 42, 2 ** 42 + 1, 2 ** 42 + 7, Number.MAX_SAFE_INTEGER,
+    ...range(40).map((nr) => 1.8e15 + nr * 30 * DAY_MS * 1000)];
+  const a = new Archive(t);
+  a.part(inos.map((ino) => line(ino, FILE, [[1, `i${ino}`]])));
+  for (const nr of range(2)) a.part([fileNr(nr)]);
+
+  const { listing } = await open(t, a);
+  const handles = new Map<bigint, unknown[]>();
+  for (const part of listing.store.parts) {
+    const root = await nodeOf(listing, treeIdOf(listing, part));
+    const listed = Buffer.from(await new Directories().read(root, 0, 1 << 16));
+    for (const ino of inos) {
+      const id = await childOf(root, Buffer.from(`i${ino}`)) as bigint;
+      handles.set(id, [part.id, ino, generationOf(await nodeOf(listing, id))]);
+      assert(listed.includes(Buffer.from(BigUint64Array.of(id).buffer)), 'readdir has that id');
+    }
+  }
+  t.equal(handles.size, 3 * inos.length, 'no two share an id');
+  t.equal([...handles.keys()][0], (2n << 42n) + 7n, 'a low number has the id of release 0.6.0');
+
+  a.part([fileNr(3)]);
+  const restarted = (await open(t, a)).listing;
+  const resolved = new Map<bigint, unknown[]>();
+  for (const id of [...handles.keys()].reverse()) {
+    const node = await nodeOf(restarted, id);
+    resolved.set(id, [node.part.id, node.line.ino, generationOf(node)]);
+  }
+  t.strictSame(resolved, handles, 'without a lookup, as for NFS');
+
+  const last = [...handles.keys()].at(-1) as bigint;
+  await t.rejects(nodeOf((await open(t, a)).listing, last + 1n), { code: 'ESTALE' });
 });
 
 void t.test('stamps from before the volume was made select nothing, as in restore', async (t) => {
