@@ -13,6 +13,7 @@ export const supervisorUnitOf = (dir: string): string =>
   `scoutfs-supervisor@${unitNameOf(dir)}.service`;
 export const setupUnitOf = (dir: string): string => `scoutfs-setup@${unitNameOf(dir)}.service`;
 export const agentUnitOf = (dir: string): string => `scoutfs-archive@${unitNameOf(dir)}.service`;
+export const historyUnitOf = (dir: string): string => `scoutfs-history@${unitNameOf(dir)}.service`;
 export const retryUnitOf = (dir: string): string =>
   `scoutfs-mount-retry@${unitNameOf(dir)}.service`;
 

@@ -1,13 +1,18 @@
 /**
  * `doctor` reports a cause once, keeps independent problems, and notifies of the cause only.
  */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
 import { isUnexplained } from '../../host/admin/doctor/causes.js';
+import { gather } from '../../host/admin/doctor/facts.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
-import { recoveryPoints, summaryText } from '../../host/admin/doctor/verdict.js';
+import { recoveryPoints, summaryText, verdictOf } from '../../host/admin/doctor/verdict.js';
 import { shortDeviceAdvice } from '../../host/disk/short_device.js';
+import { realEnv } from '../../host/env/env.js';
+import { scoutfs } from '../lib/cli.js';
 import type { Host } from './watch_host.js';
-import { DUMP_FAILED, NOT_UPLOADED, Timer, UNMOUNTED, check, down, members } from
+import { DUMP_FAILED, NOT_UPLOADED, Timer, UNMOUNTED, check, dir, down, members, systemOf } from
   './watch_host.js';
 
 const LOCK_WAIT = 'lock secs_since 40.0 start 16\n';
@@ -57,6 +62,32 @@ t.test('a missing mount explains failed and overdue dumps', async (t) => {
     files: { '/etc/fstab': FSTAB } };
   t.match((await check(host)).findings.find((f) => f.check === 'fstab')?.explains, ['last dump']);
   t.strictSame(await shown(host), ['helpers/missing', 'fstab/unmounted']);
+});
+
+t.test('an unmounted volume is lost only if its devices were read', async (t) => {
+  for (const name of ['meta', 'data', 'blank', 'blank2']) {
+    fs.writeFileSync(join(dir, name), '');
+    fs.truncateSync(join(dir, name), 2 ** 33);
+  }
+  t.match(await scoutfs(dir, 'mkfs', '-A', '-Q', '0,127.0.0.1,1', 'meta', 'data'), { status: 0 });
+
+  const finding = async (meta: string, data: string): Promise<string> => {
+    const system = systemOf({ '/etc/fstab':
+      `${join(dir, data)} /mnt/a scoutfs metadev_path=${join(dir, meta)},_netdev 0 0\n` });
+    const facts = await gather({ ...realEnv, system }, { devices: [join(dir, 'meta')] });
+    return verdictOf(facts).findings.filter((f) => f.check === 'fstab')
+      .map((f) => `${f.level}: ${f.text}; ${f.advice}`).join('\n').replaceAll(`${dir}/`, '');
+  };
+
+  t.match(await finding('blank', 'blank2'),
+    /^trouble: the volume is lost: .* on blank and blank2; .* scoutfs recover KIT \/mnt\/a;/);
+  t.match(await finding('blank', 'data'), /^trouble: .* on blank;/);
+  t.match(await finding('meta', 'blank'), /^trouble: .* on blank;/);
+
+  const notLost = [['meta', 'data'], ['absent', 'absent'], ['blank', 'absent'], ['.', 'data']];
+  for (const [meta = '', data = ''] of notLost) {
+    t.match(await finding(meta, data), /^warning: is in \/etc\/fstab and not mounted; mount /);
+  }
 });
 
 t.test('the advice is a complete command', async (t) => {

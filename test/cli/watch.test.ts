@@ -18,6 +18,7 @@ import { verdictLines } from '../../host/cli/archive/status_verdict.js';
 import { terminalLines } from '../../host/cli/commands/doctor.js';
 import type { Clock } from '../../host/env/clock.js';
 import { realClock } from '../../host/env/clock.js';
+import type { UnitState } from '../../host/env/os/systemd.js';
 import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
 import { STARTING } from '../../host/super/host_sync.js';
 import type { Host } from './watch_host.js';
@@ -29,6 +30,8 @@ t.test('the checks after setup', async (t) => {
   const ran = (days: number, passed = true): SetupFacts['runs']['dump'] =>
     ({ sec: NOW_SEC - days * DAY_SEC, passed });
   const masked = { isMasked: true, isActive: false };
+  const history = (state: Partial<UnitState>): Host =>
+    ({ units: { 'scoutfs-history@mnt-a.service': { isActive: false, ...state } } });
   const rows: [Host, RegExp][] = [
     [{}, /^$/],
     [{ days: 400, runs: { dump: ran(1), scrub: ran(14) } }, /^$/],
@@ -40,6 +43,11 @@ t.test('the checks after setup', async (t) => {
     [{ units: { 'scoutfs-supervisor@mnt-a.service': { isActive: false } } }, /after a crash/],
     [{ units: { 'scoutfs-doctor.service': { exitStatus: 3 } } }, /^notifications are not/],
     [{ units: { 'scoutfs-fenced.service': { isEnabled: false } } }, /at the next boot/],
+    [history({ isRestarting: true }), /^its history view is down: scoutfs-history@mnt-a/],
+    [history({ hasFailed: true }), /^its history view is down/],
+    [history({ hasFailed: true, isEnabled: false }), /^$/],
+    [history({}), /^$/],
+    [{ ...history({ hasFailed: true }), ...UNMOUNTED }, /^$/],
     [{ setup: { units: 'unknown' } }, /not checked/],
     [{ setup: { options: ['cluster_key=/etc/key'] } }, /next mount will fail/],
     [{ setup: { record: null }, units: { 'scoutfs-doctor.timer': { isEnabled: false } } }, /^$/],

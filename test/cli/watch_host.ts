@@ -104,7 +104,7 @@ async function setupOf(h: Host, name: string, fsid: bigint): Promise<SetupFacts>
     ...h.mount };
   const units = await readUnits(mountPoint, '/dev/m', async (names) => names.map((unit) => ({
     isMasked: false, isEnabled: true, isActive: true, hasFailed: false, exitStatus: 0,
-    ...h.units?.[unit] })));
+    isRestarting: false, ...h.units?.[unit] })));
   return { dir: mountPoint, options: [], mount, units, mountPoint: null,
     record: { sec: NOW_SEC - (h.days ?? 0) * DAY_SEC, fsid: '1', archiveId: 'a' },
     runs: { dump: { sec: NOW_SEC, passed: true }, scrub: null, drill: null, ...h.runs },

@@ -19,6 +19,7 @@ systemctl stop scoutfs-archive@mnt-archive; scoutfs archive run --once -p /mnt/a
 systemctl start scoutfs-archive@mnt-archive`;
 
 const READ = `cat ${VIEW}/latest/file`;
+const DOCTOR = 'scoutfs doctor --json || :';
 const AS_USER = 'setpriv --reuid=1000 --regid=1000 --clear-groups';
 const VIEW_MOUNTS = `grep -c ' ${VIEW} ' /proc/1/mounts || :`;
 const KILL_DAEMON = 'kill -KILL $(cut -d " " -f 1 /run/scoutfs/.mounts/*/pid)';
@@ -98,8 +99,10 @@ t.test('the history service', { skip: skipUnlessNightly() || skipWithoutStock() 
   await t.test('a target that returns after the start', async (t) => {
     await host.run('mv /backup/near /backup/away');
     await t.rejects(host.run(`systemctl start ${UNIT}`), /failed/);
+    t.match(await host.run(DOCTOR), /its history view is down/);
 
     t.equal(await readAfterRestart('mv /backup/away /backup/near'), 'archived');
+    t.notMatch(await host.run(DOCTOR), /history view/);
   });
 
   await t.test('a reboot while the view is in use', async (t) => {

@@ -42,9 +42,9 @@ t.test('only a long recovery mentions the view', async (t) => {
   t.strictSame(historyHint({ ...plan, files: 999_999 }), []);
 
   const [text, command] = historyHint({ ...plan, files: 1_000_000 });
-  t.match(text, ' /mnt/a-history/latest,');
-  t.equal(command,
-    "  mkdir -p /mnt/a-history && scoutfs archive mount --policy '/root/the kit' /mnt/a-history");
+  t.match(text, ' /mnt/a-during-recovery/latest,');
+  t.equal(command, '  mkdir -p /mnt/a-during-recovery && '
+    + "scoutfs archive mount --policy '/root/the kit' /mnt/a-during-recovery");
 });
 
 t.test('the printed command shows the state that is being recovered', {
@@ -61,9 +61,9 @@ t.test('the printed command shows the state that is being recovered', {
     tree=$(grep -oP 'meanwhile in \K[^,]+' plan)
 
     bash -c "$(grep 'archive mount' plan)" &
-    until mountpoint -q /mnt/archive-history; do kill -0 $!; sleep 0.2; done
+    until mountpoint -q /mnt/archive-during-recovery; do kill -0 $!; sleep 0.2; done
     [ -f $tree/d999/f999 ]
     [ ! -e $tree/later ]
-    [ -f /mnt/archive-history/latest/later ]`), [dir], TIMEOUT_MS);
+    [ -f /mnt/archive-during-recovery/latest/later ]`), [dir], TIMEOUT_MS);
   t.equal(status, 0, 'the script succeeds', { output });
 });

@@ -42,7 +42,8 @@ const RULES: readonly Rule[] = [
   // A blocked sync(2) keeps its own finding, because it stalls users of other file systems too.
   { cause: /^daemons\/(stopped|hung|dead)$/, isVolumeWide: false,
     symptoms: [/^archive agent\/no_agent$/] },
-  { cause: /^fstab\/unmounted$/, isVolumeWide: false, symptoms: [/^last (dump|scrub)\/overdue$/] },
+  { cause: /^fstab\/(unmounted|lost)$/, isVolumeWide: false,
+    symptoms: [/^last (dump|scrub)\/overdue$/] },
   { cause: /^fencing\/unfenced$/, isVolumeWide: true,
     symptoms: [...LOST_HOST, /^fence agent\/(device:|unlisted$|not_running$)/] },
   { cause: /^members\/no_quorum$/, isVolumeWide: true,

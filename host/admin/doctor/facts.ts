@@ -37,6 +37,8 @@ import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import { isPrivateMount } from '../recover/private_mount.js';
 import { recentFailures } from './fence_devices.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
+import { unmountedEntries } from './host_checks.js';
+import { probeLostVolume } from './lost_volumes.js';
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
@@ -276,9 +278,11 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
       const setup = await probeSetup(system, entry, mounts);
       return { ...setup, ...await probeCluster(setup, volumes) };
     }));
+  const lostVolumes = await Promise.all(unmountedEntries(system)
+    .map((entry) => probeLostVolume(entry, DEVICE_TIMEOUT_MS)));
   const facts: Facts = {
     nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes, moduleMounts, setups,
-    dead: await deadMounts(target, all),
+    dead: await deadMounts(target, all), lostVolumes: lostVolumes.filter((v) => v !== null),
     clusters: clustersOf(mounts), logs: await readLogs(mounts, isHost, nowSec),
   };
   return { ...facts, readableFiles: await findReadableFiles(facts, isHost) };

@@ -163,6 +163,12 @@ export interface SetupFacts {
   lacksNotify?: boolean;
 }
 
+/** An unmounted volume of /etc/fstab, and those of its devices that have no super block. */
+export interface LostVolume {
+  dir: string;
+  devices: readonly string[];
+}
+
 export interface Facts {
   nowSec: number;
   isRoot: boolean;
@@ -176,6 +182,7 @@ export interface Facts {
   moduleMounts?: readonly ModuleMount[];
   readableFiles?: readonly ReadableFile[];
   setups?: readonly SetupFacts[];
+  lostVolumes?: readonly LostVolume[];
 }
 
 export interface Check {

@@ -145,10 +145,26 @@ const helpers: Check = {
 };
 
 /** The volumes in /etc/fstab that should be mounted, and are not. */
-export function unmountedDirs({ system }: Facts): string[] {
+export function unmountedEntries(system: SystemFiles): FstabEntry[] {
   const mounted = new Set(mountTable().map((e) => e.dir));
   return fstabEntries(system)
-    .flatMap(({ dir, options }) => (options.includes('noauto') || mounted.has(dir) ? [] : dir));
+    .filter(({ dir, options }) => !options.includes('noauto') && !mounted.has(dir));
+}
+
+export const unmountedDirs = ({ system }: Facts): string[] =>
+  unmountedEntries(system).map(({ dir }) => dir);
+
+function unmountedFinding({ lostVolumes = [] }: Facts, dir: string): Finding {
+  const lost = lostVolumes.find((volume) => volume.dir === dir);
+  if (lost === undefined) {
+    return warning('unmounted', dir, 'is in /etc/fstab and not mounted',
+      `mount ${dir}, and check why it was not mounted`);
+  }
+
+  return problem('lost', dir,
+    `the volume is lost: there is no scoutfs super block on ${lost.devices.join(' and ')}`,
+    `if /etc/fstab names the right devices, run scoutfs recover KIT ${shellWord(dir)}; ` +
+    'without an archive, see repair.md of the manual');
 }
 
 const fstab: Check = {
@@ -164,10 +180,7 @@ const fstab: Check = {
           'has no _netdev in /etc/fstab: it is mounted before the network ' +
           'is up, and unmounted after the network is down', 'add _netdev to its options'));
       }
-      if (unmounted.includes(dir)) {
-        found.push(asCause(warning('unmounted', dir, 'is in /etc/fstab and not mounted',
-          `mount ${dir}, and check why it was not mounted`)));
-      }
+      if (unmounted.includes(dir)) found.push(asCause(unmountedFinding(f, dir)));
       return found;
     });
   },

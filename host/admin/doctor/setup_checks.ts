@@ -12,6 +12,7 @@ import type { Job } from '../health_records.js';
 import { isOverdue, readSetupRecord, runRecordPath, setupRecordPath } from '../health_records.js';
 import type { VolumeUnits } from '../setup/wanted_units.js';
 import { NOT_UPLOADED_STATUS } from '../setup/wanted_units.js';
+import { historyUnitOf } from '../units.js';
 import { currentReport } from './archive_checks.js';
 import { hasUploadRecord } from './dump_check.js';
 import type { Check, Facts, Finding, SetupFacts } from './finding.js';
@@ -58,6 +59,17 @@ function unitFindings(f: Facts, s: SetupFacts): Finding[] {
       const level = s.record === null && NEWER_UNITS.includes(name) ? note : warning;
       return level(`off:${name}`, s.dir, `${lack}: the unit is stopped or disabled`, SETUP);
     });
+}
+
+/** The unit has no start limit, so systemd does not list it as failed. */
+function historyFindings(s: SetupFacts): Finding[] {
+  const service = unitsOf(s)?.historyService;
+  if (s.mount === null || service === undefined) return [];
+
+  const isFailing = service.isRestarting || (service.isEnabled && service.hasFailed);
+  return !isFailing ? [] : [following(['daemons', 'archive targets'],
+    warning('history_failing', s.dir, `its history view is down: ${historyUnitOf(s.dir)} fails`,
+      "see 'journalctl -t scoutfs-history'; unmount any other view from the service's directory"))];
 }
 
 function backgroundFindings({ dir, hasFailedSetup }: SetupFacts): Finding[] {
@@ -203,8 +215,8 @@ export const SETUP_CHECKS: readonly Check[] = [
   { name: 'setup',
     okText: ({ setups = [] }) => (setups.length === 0 ? '' : 'its services and files are in place'),
     find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...joinFindings(f),
-      ...fstabFindings(f), ...(f.setups ?? [])
-        .flatMap((s) => [...backgroundFindings(s), ...unitFindings(f, s), ...fileFindings(f, s)]),
+      ...fstabFindings(f), ...(f.setups ?? []).flatMap((s) => [...backgroundFindings(s),
+        ...unitFindings(f, s), ...historyFindings(s), ...fileFindings(f, s)]),
     ] },
   { name: 'recovery kit', okText: () => '', find: (f) => (f.setups ?? []).flatMap(kitFindings) },
   jobCheck('dump', dumpFindings), jobCheck('scrub', scrubFindings),

@@ -23,7 +23,8 @@ interface PlannedRecovery {
 export function historyHint({ files, kitPath, dir, atMs }: PlannedRecovery): string[] {
   if (files < LONG_RECOVERY_FILES) return [];
 
-  const view = `${dir}-history`;
+  // A view that is left on DIR-history would keep the history service from starting.
+  const view = `${dir}-during-recovery`;
   // After ransomware, the latest state is the wrong one.
   const tree = `${view}/${atMs === null ? 'latest' : isoText(atMs)}`;
 

@@ -7,7 +7,9 @@
  */
 import type { UnitState } from '../../env/os/systemd.js';
 import { unitNameOf, unitStates } from '../../env/os/systemd.js';
-import { SHUTDOWN_UNIT, agentUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
+import {
+  SHUTDOWN_UNIT, agentUnitOf, historyUnitOf, retryUnitOf, supervisorUnitOf,
+} from '../units.js';
 
 export const DOCTOR_SERVICE = 'scoutfs-doctor.service';
 export const FENCE_SERVICE = 'scoutfs-fenced.service';
@@ -47,6 +49,7 @@ export interface VolumeUnits {
   dumpService: UnitState;
   doctorService: UnitState;
   fenceService: UnitState;
+  historyService: UnitState;
 }
 
 function specsOf(dir: string, meta: string, isSupervised: boolean): UnitSpec[] {
@@ -80,7 +83,7 @@ export async function readUnits(dir: string, meta: string, query = unitStates):
 Promise<VolumeUnits | null> {
   const dumpService = `${dumpStemOf(meta)}.service`;
   const names = [...specsOf(dir, meta, true).map(({ unit }) => unit),
-    dumpService, DOCTOR_SERVICE, FENCE_SERVICE];
+    dumpService, DOCTOR_SERVICE, FENCE_SERVICE, historyUnitOf(dir)];
   const states = await query(names);
   if (states === null) return null;
 
@@ -93,5 +96,5 @@ Promise<VolumeUnits | null> {
 
   return { wanted: Object.fromEntries(wanted) as VolumeUnits['wanted'],
     dumpService: stateOf(dumpService), doctorService: stateOf(DOCTOR_SERVICE),
-    fenceService: stateOf(FENCE_SERVICE) };
+    fenceService: stateOf(FENCE_SERVICE), historyService: stateOf(historyUnitOf(dir)) };
 }

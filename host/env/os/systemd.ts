@@ -13,7 +13,7 @@ export const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/
 const UNIT_NAME_MAX = 255;
 const QUERY_TIMEOUT_MS = 20_000;
 const STATE_QUERY = 'exec systemctl show '
-  + '-p LoadState,UnitFileState,ActiveState,Result,ExecMainCode,ExecMainStatus -- "$@"';
+  + '-p LoadState,UnitFileState,ActiveState,Result,ExecMainCode,ExecMainStatus,NRestarts -- "$@"';
 
 export interface UnitState {
   isMasked: boolean;
@@ -21,6 +21,8 @@ export interface UnitState {
   isActive: boolean;
   /** Its last run has failed. */
   hasFailed: boolean;
+  /** It has failed, and systemd waits to start it again, or is doing so. */
+  isRestarting: boolean;
   /** Or the signal that killed a service; null while it runs, and before its first run. */
   exitStatus: number | null;
 }
@@ -69,9 +71,13 @@ export async function unitProperty(unit: string, name: string): Promise<string> 
 
 function parseUnitState(text: string): UnitState {
   const value = (name: string): string => new RegExp(`^${name}=(.*)`, 'm').exec(text)?.[1] ?? '';
+  const hasFailed = value('Result') !== 'success';
   return {
     isMasked: value('LoadState') === 'masked', isEnabled: value('UnitFileState') === 'enabled',
-    isActive: value('ActiveState') === 'active', hasFailed: value('Result') !== 'success',
+    isActive: value('ActiveState') === 'active', hasFailed,
+    // Each start clears the result.
+    isRestarting: value('ActiveState') === 'activating' &&
+      (hasFailed || Number(value('NRestarts')) > 0),
     exitStatus: Number(value('ExecMainCode')) === 0 ? null : Number(value('ExecMainStatus')),
   };
 }

@@ -7,11 +7,13 @@ import * as fs from 'node:fs';
 import { dirname } from 'node:path';
 import { namesSafe, readSafe } from '../../../env/os/proc.js';
 import { decodeSavedText } from '../../../env/os/saved_text.js';
-import { systemctl, unitNameOf, unitProperty } from '../../../env/os/systemd.js';
+import { systemctl, unitProperty } from '../../../env/os/systemd.js';
 import { removeFile, replaceFile } from '../../../env/os/whole_file.js';
 import { FENCED_CONFIG_DEFAULT } from '../../fencing/config.js';
-import { SHUTDOWN_UNIT, agentUnitOf, mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf }
-  from '../../units.js';
+import {
+  SHUTDOWN_UNIT, agentUnitOf, historyUnitOf, mountUnitOf, retryUnitOf, setupUnitOf,
+  supervisorUnitOf,
+} from '../../units.js';
 import { TABLE_PATH, TABLE_SETTING } from '../fencing.js';
 import type { Setup, Step } from '../plan.js';
 import { unitCommand } from '../services.js';
@@ -75,7 +77,7 @@ Promise<Step[]> {
 
   return unitSteps(s, 'services', "Stop and disable the volume's services", [
     retryUnitOf(dir), setupUnitOf(dir), supervisorUnitOf(dir), agentUnitOf(dir),
-    `scoutfs-history@${unitNameOf(dir)}.service`,
+    historyUnitOf(dir),
     ...stems.flatMap((stem) => [`${stem}.timer`, `${stem}.service`])]);
 }
 
