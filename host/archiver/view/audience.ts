@@ -6,6 +6,7 @@
  *   - with the directories above it, an entry grants nothing that `UserAccess` denies
  *   - a class of users keeps a right only if it has had it in every later line and has it in the
  *     volume now: on the inode, on its heirs, and on the directories that it was moved into
+ *   - across a recovery, an entry that has not come back is left to its owner
  *   - whatever is unknown is root's only; what takes too long to find out, the owner's
  *   - the result depends on no caller, so no cache of a kernel or a client can leak it
  *   - one user's many requests queue behind each other, and not before those of other users
@@ -27,8 +28,11 @@ import type { Listing } from './listing.js';
 import type { LiveState, LiveVolume } from './live_volume.js';
 import { NAMES_MAX, VOLUME_UNAVAILABLE } from './live_volume.js';
 import { narrow, onlyOwner, onlyRoot } from './narrow.js';
+import type { Path } from './paths.js';
 import type { Recorded } from './recorded_limits.js';
-import { RecordedLimits } from './recorded_limits.js';
+import { RecordedLimits, directoriesAbove } from './recorded_limits.js';
+import type { Succession } from './recorded_lives.js';
+import { RecordedLives, mayBeSame } from './recorded_lives.js';
 import { RecordedStates } from './recorded_states.js';
 import type { ViewSource } from './source.js';
 import type { Tree } from './tree.js';
@@ -58,6 +62,14 @@ interface Announced {
   listed: Promise<unknown>;
 }
 
+/** What one listing has recorded. */
+interface Limits {
+  listing: Listing;
+  /** Oldest first. */
+  branches: readonly RecordedLimits[];
+  lives: RecordedLives;
+}
+
 /** Interim parts have the numbers before their regular part, and are uploaded after it. */
 function lacksPartsUpTo({ headers, store }: Listing, head: string): boolean {
   const previous = headers.get(head)?.previous;
@@ -83,7 +95,7 @@ function harmless(line: InodeLine): Protection {
 export class Audience {
   private readonly records = new RecordedStates();
   /** By the volume's newest part. */
-  private readonly limits = new WeakMap<Listing, WeightedCache<string, Promise<RecordedLimits>>>();
+  private readonly limits = new WeakMap<Listing, WeightedCache<string, Promise<Limits>>>();
   /** By uid. */
   private readonly turns = new WeightedCache<number, Gate>(USERS_MAX);
   private announced: Announced | null = null;
@@ -111,14 +123,25 @@ export class Audience {
     try {
       for (let failures = 0; ; failures++) {
         const limits = await this.currentLimits();
-        if (limits?.parts.isVerified(tree.head.id) !== true) return onlyRoot(shown);
+        const branch = limits?.branches.findLast(({ parts }) => parts.isVerified(tree.head.id));
+        if (limits === null || branch === undefined) return onlyRoot(shown);
+
+        const isLast = branch === limits.branches.at(-1);
         if (failures === ATTEMPTS || linksOf(line).length > NAMES_MAX) {
-          return await this.ofLiveOwner(line, shown);
+          return isLast ? await this.ofLiveOwner(line, shown) : onlyRoot(shown);
         }
 
-        const recorded = await limits.of(tree, line);
+        const recorded = await branch.of(tree, line);
+        if (recorded.places.length === 0 && line.ino !== ROOT_INO) return onlyRoot(shown);
+
+        const succession = isLast && !recorded.isDeletedSurvivor ? undefined
+          : await limits.lives.of(line, tree.head.position, recorded);
+        if (succession === null) return onlyRoot(shown);
+
         const untilMs = this.nowMs() + VERDICT_MS;
-        const verdict = await this.judge(limits, line, shown, recorded, untilMs);
+        const verdict = succession === undefined
+          ? await this.judge(branch, line, shown, recorded, untilMs)
+          : await this.judgeAcrossBranches(succession, line, shown, recorded, untilMs);
         if (await this.isUpToDate(limits) && this.nowMs() <= untilMs) return verdict;
       }
     } catch (e) {
@@ -132,7 +155,7 @@ export class Audience {
   }
 
   /** @returns null if users may see nothing now */
-  private async currentLimits(): Promise<RecordedLimits | null> {
+  private async currentLimits(): Promise<Limits | null> {
     const { source, live } = this;
     if (live === null) {
       // The next listing is ready before this one is too old, so only an idle view waits.
@@ -170,22 +193,24 @@ export class Audience {
     return history.listing;
   }
 
-  private limitsOf(listing: Listing, head: string): Promise<RecordedLimits> {
+  private limitsOf(listing: Listing, head: string): Promise<Limits> {
     const cache = this.limits.get(listing) ?? new WeightedCache(1);
     this.limits.set(listing, cache);
 
     return cache.getOrCompute(head, async () => {
       const known = await this.live?.knownParts(head) ?? NO_KNOWN_PARTS;
-      return new RecordedLimits(await VerifiedParts.of(listing, known), this.records);
+      const branches = await VerifiedParts.of(listing, known);
+      return { listing, lives: new RecordedLives(branches, this.records),
+        branches: branches.map((parts) => new RecordedLimits(parts, this.records)) };
     });
   }
 
   /** A chmod that a new part has recorded is in neither source if the inode is deleted at once. */
-  private async isUpToDate({ parts }: RecordedLimits): Promise<boolean> {
+  private async isUpToDate({ listing }: Limits): Promise<boolean> {
     if (this.live === null) return true;
 
     const head = await this.live.headForUsers();
-    return head !== null && parts.listing.unbroken.has(head);
+    return head !== null && listing.unbroken.has(head);
   }
 
   /** `restore` denies nothing to the owner of a version who still owns the inode. */
@@ -197,12 +222,7 @@ export class Audience {
   /** @param untilMs after this time the result is useless, so it gives up and denies access */
   private async judge(limits: RecordedLimits, line: InodeLine, shown: Protection,
     recorded: Recorded, untilMs: number): Promise<Protection> {
-    const { places, isUnsettled, isDeletedSurvivor } = recorded;
-    if (places.length === 0 && line.ino !== ROOT_INO) return onlyRoot(shown);
-
-    // `restore` follows such an inode through all parts of the earlier branch, and can then deny
-    // even its only owner.
-    if (isDeletedSurvivor) return onlyRoot(shown);
+    const { places, isUnsettled } = recorded;
     if (isUnsettled) return await this.ofLiveOwner(line, shown);
 
     const heirs = places.flatMap((place) => place.heirs);
@@ -223,18 +243,52 @@ export class Audience {
     });
   }
 
+  /** For a time before the last branch, and for a deleted inode that is older than its branch. */
+  private async judgeAcrossBranches(succession: Succession, line: InodeLine, shown: Protection,
+    { places, states, isUnsettled }: Recorded, untilMs: number): Promise<Protection> {
+    const liveAt = async (paths: readonly Path[]): Promise<LiveState[]> => {
+      const found: (LiveState | null | undefined)[] = [];
+      for (const path of paths) if (this.nowMs() <= untilMs) found.push(await this.live?.at(path));
+      return found.filter((state) => state != null);
+    };
+
+    const candidates = await liveAt(succession.paths);
+    for (const ino of succession.inos) {
+      const state = await this.live?.inode(ino);
+      if (state != null) candidates.push(state);
+    }
+    const same = candidates.filter((state) => mayBeSame(state, line));
+    const later = [...states, ...same, ...await liveAt(places.map(({ path }) => path))];
+
+    // The directories above an inode that has just been moved are not among the gates.
+    const unmoved = new Set((await liveAt(succession.lastPaths)).map(({ ino }) => ino));
+    const isKnown = succession.isContinued && !isUnsettled &&
+      same.every((state) => unmoved.has(state.ino) && typeOf(state) === typeOf(line));
+    const narrowed = !isKnown ? onlyRoot(shown) : narrow(shown, {
+      states: [...succession.states, ...later].filter((state) => typeOf(state) === typeOf(line)),
+      gates: [...succession.gates, ...await liveAt(succession.gatePaths)]
+        .filter((gate) => typeOf(gate) === 'directory'),
+    });
+
+    const isStillOwn = succession.hasKeptOwner && later.every(({ uid }) => uid === shown.uid);
+    return isStillOwn ? { ...narrowed, uid: shown.uid } : narrowed;
+  }
+
   /** The states of the directories that an inode was moved into, and of those above them. */
   private async gatesOf(limits: RecordedLimits, { places, states }: Recorded,
     now: LiveState | undefined, untilMs: number): Promise<Protection[]> {
     const pending: { dir: number; since: number }[] = [];
     const addIfMoved = (parents: readonly number[], since: number): void => {
       const [dir] = parents;
-      const hasMoved = places.some(({ above }) => !parents.includes(above.at(-1) ?? ROOT_INO));
+      const hasMoved = places.some(({ above }) => !parents.includes(above?.dir ?? ROOT_INO));
       if (hasMoved && dir !== undefined) pending.push({ dir, since });
     };
     for (const { links, since } of states) addIfMoved(links.map(({ dir }) => dir), since);
     addIfMoved(now?.parents ?? [], NOW);
 
+    if (pending.length === 0) return [];
+
+    const checked = places.map((place) => new Set(directoriesAbove(place)));
     const gates: Protection[] = [];
     const visitedSince = new Map<number, number>();
     // An array visits the elements that are added during the loop.
@@ -242,7 +296,7 @@ export class Audience {
       if (this.nowMs() > untilMs) return [NO_ACCESS];
 
       // The kernel checks a directory that is above all names of the entry.
-      if (places.every(({ above }) => above.includes(dir))) continue;
+      if (checked.every((above) => above.has(dir))) continue;
       if (visitedSince.has(dir) && (visitedSince.get(dir) as number) <= since) continue;
       visitedSince.set(dir, since);
 

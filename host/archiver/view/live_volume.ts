@@ -30,6 +30,8 @@ import { borrowMountedVolume, openMountedVolume } from '../volume/mounted_volume
 import type { Link, PosixStat, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import { onlyOwner } from './narrow.js';
+import type { Path } from './paths.js';
+import { namesOfPath, pathsAbove } from './paths.js';
 import type { OpenVolume } from './volume_visits.js';
 import { VolumeVisits } from './volume_visits.js';
 
@@ -42,11 +44,15 @@ export const NAMES_MAX = 100;
 const CACHE_MS = 1000;
 const CACHED_ANSWERS = 20_000;
 const LOOKUP_ATTEMPTS = 3;
+/** So many names of any length fit into the path of one lookup. */
+const STRIDE_NAMES = 16;
 const SLASH = Buffer.from('/');
 
 /** An inode as the volume has it now. */
 export interface LiveState extends Protection {
   ino: number;
+  /** Reliable only for a file or a directory. */
+  crtime: bigint;
   /** The directories that have a name for it. */
   parents: number[];
 }
@@ -63,44 +69,51 @@ async function borrow(mountPoint: string): Promise<OpenVolume> {
   return { volume, submounts, [Symbol.asyncDispose]: () => volume[Symbol.asyncDispose]() };
 }
 
-async function stateOf(ino: bigint, { type, nlink, mode, uid, gid }: PosixStat, acl: Buffer | null,
-  links: () => Promise<Link[]> | Link[]): Promise<LiveState> {
+async function stateOf(ino: bigint, { type, nlink, mode, uid, gid }: PosixStat, crtime: bigint,
+  acl: Buffer | null, links: () => Promise<Link[]> | Link[]): Promise<LiveState> {
   const protection = { mode, uid, gid, acl: acl && Buffer.from(acl) };
   if (type !== 'directory' && nlink > NAMES_MAX) {
-    return { ino: Number(ino), ...onlyOwner(protection), parents: [] };
+    return { ino: Number(ino), crtime, ...onlyOwner(protection), parents: [] };
   }
 
   const parents = new Set((await links()).map(({ dirIno }) => Number(dirIno)));
-  return { ino: Number(ino), ...protection, parents: [...parents] };
+  return { ino: Number(ino), crtime, ...protection, parents: [...parents] };
 }
 
 async function readState(volume: Volume, ino: bigint): Promise<LiveState | null> {
   // Unlike an open, a description breaks no lease.
   const [described = null] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
   if (described !== null) {
-    const { posix, xattrs, links } = described;
-    return await stateOf(ino, posix, xattrs.get(ACCESS_ACL)?.value ?? null, () => links);
+    const { posix, stat, xattrs, links } = described;
+    const acl = xattrs.get(ACCESS_ACL)?.value ?? null;
+    return await stateOf(ino, posix, stat.crtimeNs, acl, () => links);
   }
 
   await using file = await volume.open(ino);
   if (file === null) return null;
 
   const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
-  return await stateOf(ino, file.posix, acl, () => volume.links(ino));
+  const hasCrtime = file.posix.type === 'file' || file.posix.type === 'directory';
+  const crtime = hasCrtime ? (await file.stat()).crtimeNs : 0n;
+  return await stateOf(ino, file.posix, crtime, acl, () => volume.links(ino));
 }
+
+const joined = (names: readonly Buffer[]): Buffer =>
+  Buffer.concat(names.flatMap((name) => [SLASH, name]).slice(1));
+
+const isCovered = ({ submounts }: OpenVolume, path: Path): boolean =>
+  !submounts.isEmpty && submounts.covers(namesOfPath(path));
 
 /**
  * @param dir the directory that all but the last name of the path lead to
  * @returns the inode number; that of `CLOSED_DIRECTORY` if another mount covers the path
  */
-async function lookUp({ volume, submounts }: OpenVolume, dir: number, path: readonly Buffer[]):
-Promise<number | null> {
-  if (submounts.covers(path)) return CLOSED_DIRECTORY.ino;
+async function lookUp(opened: OpenVolume, dir: number, path: Path): Promise<number | null> {
+  if (isCovered(opened, path)) return CLOSED_DIRECTORY.ino;
 
-  let ino = await volume.lookUp?.(BigInt(dir), path.at(-1) as Buffer);
+  let ino = await opened.volume.lookUp?.(BigInt(dir), path.name);
   if (ino === undefined) {
-    const joined = Buffer.concat(path.flatMap((name) => [SLASH, name]).slice(1));
-    await using file = await volume.openPath(joined);
+    await using file = await opened.volume.openPath(joined(namesOfPath(path)));
     ino = file?.ino ?? null;
   }
   return ino === null ? null : Number(ino);
@@ -200,27 +213,46 @@ export class LiveVolume implements AsyncDisposable {
   }
 
   /** @returns null if the path does not exist @throws VOLUME_UNAVAILABLE */
-  async at(path: readonly Buffer[]): Promise<LiveState | null> {
-    let state = await this.inode(Number(ROOT_INO));
-    for (const i of path.keys()) {
-      if (state === null || typeOf(state) !== 'directory') return null;
-      if (state.ino === CLOSED_DIRECTORY.ino) return state;
-      state = await this.entry(state.ino, path.slice(0, i + 1));
-    }
-    return state;
+  at(path: Path): Promise<LiveState | null> {
+    return this.cached(`path ${path.key}`, async () => {
+      // This comes first, so that the recursion through a deep path leaves the stack.
+      const root = await this.inode(Number(ROOT_INO));
+      if (path.parent === null) return root;
+
+      const reached = path.depth % STRIDE_NAMES === 0 ? await this.byStride(path) : null;
+      if (reached !== null) return reached;
+
+      const dir = await this.at(path.parent);
+      if (dir === null || typeOf(dir) !== 'directory') return null;
+      return dir.ino === CLOSED_DIRECTORY.ino ? dir : await this.entry(dir.ino, path);
+    });
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.visits[Symbol.asyncDispose]();
   }
 
+  /**
+   * A deep path must take less than `CACHE_MS`, or each verdict would have to walk it again.
+   * @returns null if only single steps can tell
+   */
+  private async byStride(path: Path): Promise<LiveState | null> {
+    const from = await this.at(pathsAbove(path, STRIDE_NAMES).at(-1) as Path);
+    if (from === null || typeOf(from) !== 'directory') return null;
+
+    const names = joined(namesOfPath(path, STRIDE_NAMES));
+    const ino = await this.ask(async (opened) => (isCovered(opened, path) ? null
+      : await opened.volume.lookUp?.(BigInt(from.ino), names).catch(() => null)));
+    return ino == null ? null : await this.inode(Number(ino));
+  }
+
   /** All names of an inode share its cached state. The parameters are those of `lookUp`. */
-  private async entry(dir: number, path: readonly Buffer[]): Promise<LiveState | null> {
-    const key = `entry ${dir} ${path.at(-1)?.toString('latin1') ?? ''}`;
+  private async entry(dir: number, path: Path): Promise<LiveState | null> {
+    const key = `entry ${dir} ${path.name.toString('latin1')}`;
     for (let attempt = 1; attempt <= LOOKUP_ATTEMPTS; attempt++) {
       const ino = await this.find(key, (opened) => lookUp(opened, dir, path));
       if (ino === null) return null;
-      if (ino === CLOSED_DIRECTORY.ino) return { ...CLOSED_DIRECTORY, parents: [dir] };
+      if (ino === CLOSED_DIRECTORY.ino) return { ...CLOSED_DIRECTORY, crtime: 0n, parents: [dir] };
 
       const state = await this.inode(ino);
       if (state !== null) return state;

@@ -1,6 +1,6 @@
 /**
  * What the catalogue has recorded about an entry of a tree since that time: its own states, and
- * those of its *heirs*, the inodes that took one of its paths. It serves one listing.
+ * those of its *heirs*, the inodes that took one of its paths. It serves one branch of a listing.
  *
  * An heir has the entry's name in the same directory, or in an heir of that directory.
  *
@@ -15,8 +15,10 @@ import { ROOT_INO } from '../catalogue/line.js';
 import type { Protection } from '../restore/user/rights.js';
 import { typeOf } from '../volume/file_type.js';
 import { mayGrantMore } from './narrow.js';
+import type { Path } from './paths.js';
+import { ROOT_PATH, pathBelow } from './paths.js';
 import type { RecordedState, RecordedStates, StateRun } from './recorded_states.js';
-import { protectionKey, runKey } from './recorded_states.js';
+import { hasLink, protectionKey, runKey } from './recorded_states.js';
 import type { Tree } from './tree.js';
 import { linksOf } from './tree_records.js';
 import type { Deferral, VerifiedParts } from './verified_parts.js';
@@ -27,9 +29,9 @@ const PARALLEL_SCANS = 8;
 
 /** One name of an entry, as a path of the tree. */
 export interface Place {
-  path: readonly Buffer[];
-  /** The directories on that path, from the root on. */
-  above: readonly number[];
+  path: Path;
+  /** The directory that has the name, and its own place. Null for the root. */
+  above: { dir: number; place: Place } | null;
   /** The distinct protections of the heirs of any type. */
   heirs: readonly Protection[];
   /** The heirs that are directories. */
@@ -50,16 +52,20 @@ export interface Recorded {
   isDeletedSurvivor: boolean;
 }
 
-const ROOT_PLACE: Place = { path: [], above: [], heirs: [], heirDirectories: [] };
+const ROOT_PLACE: Place = { path: ROOT_PATH, above: null, heirs: [], heirDirectories: [] };
 
 const datedStates = (runs: readonly StateRun[]): DatedState[] =>
   runs.flatMap(({ value, first }) => (value === null ? [] : [{ ...value, since: first }]));
 
-const hasLink = ({ links }: RecordedState, { dir, name }: Link): boolean =>
-  links.some((link) => link.dir === dir && link.name.equals(name));
+const weightOfPlace = ({ heirs, heirDirectories }: Place): number =>
+  1 + heirs.length + heirDirectories.length;
 
-const weightOfPlace = ({ path, heirs, heirDirectories }: Place): number =>
-  1 + path.length + heirs.length + heirDirectories.length;
+/** The directories on the path of a place. */
+export function directoriesAbove(place: Place | undefined): number[] {
+  const dirs: number[] = [];
+  for (let above = place?.above; above != null; above = above.place.above) dirs.push(above.dir);
+  return dirs;
+}
 
 const weightOfRecorded = ({ places, states }: Recorded): number =>
   places.reduce((sum, place) => sum + weightOfPlace(place), 1) +
@@ -95,7 +101,7 @@ export class RecordedLimits {
     return {
       places, states: datedStates(runs),
       isUnsettled: typeOf(line) === 'directory' &&
-        await this.isUnsettled(tree, line.ino, places[0]?.above ?? []),
+        await this.isUnsettled(tree, line.ino, places[0]),
       isDeletedSurvivor: isDeleted && await this.records.isInEarlierBranch(this.parts, line),
     };
   }
@@ -113,22 +119,27 @@ export class RecordedLimits {
 
   /** @returns null if the directory is missing, or in a cycle after concurrent renames */
   private async placeOf(tree: Tree, link: Link): Promise<Place | null> {
+    const keyOf = ({ dir, name }: Link): string =>
+      `${tree.head.id} ${dir} ${name.toString('latin1')}`;
+
+    // Only the names below the deepest cached place are read.
     const links = [link];
     const seen = new Set<number>();
-    for (let { dir } = link; dir !== ROOT_INO;) {
+    let known: Promise<Place> | undefined;
+    for (let { dir } = link; dir !== ROOT_INO && known === undefined;) {
       const [up] = (await tree.line(dir))?.links ?? [];
       if (up === undefined || seen.has(dir)) return null;
 
       seen.add(dir);
-      links.push(up);
+      known = this.places.get(keyOf(up));
+      if (known === undefined) links.push(up);
       dir = up.dir;
     }
 
-    let place = ROOT_PLACE;
+    let place = await known ?? ROOT_PLACE;
     for (const each of links.reverse()) {
       const parent = place;
-      const key = `${tree.head.id} ${each.dir} ${each.name.toString('latin1')}`;
-      place = await this.places.getOrCompute(key, () => this.readPlace(tree, parent, each),
+      place = await this.places.getOrCompute(keyOf(each), () => this.readPlace(tree, parent, each),
         weightOfPlace);
     }
     return place;
@@ -146,7 +157,7 @@ export class RecordedLimits {
         }
       }
     }
-    return { path: [...parent.path, name], above: [...parent.above, dir],
+    return { path: pathBelow(parent.path, name), above: { dir, place: parent },
       heirs: [...heirs.values()], heirDirectories: [...heirDirectories] };
   }
 
@@ -166,14 +177,15 @@ export class RecordedLimits {
   }
 
   /** The rule of `PermissionHistory.isUnsettled`, for any user. */
-  private async isUnsettled({ head }: Tree, dir: number, above: readonly number[]):
+  private async isUnsettled({ head }: Tree, dir: number, place: Place | undefined):
   Promise<boolean> {
     const deferral = this.deferrals.getOrCompute(head.id, () => this.parts.deferralAt(head.id),
       (value) => 1 + (value?.directories.size ?? 0));
     if (deferral === null) return false;
 
     const { from, directories } = deferral;
-    const watched = directories.has(dir) ? [dir, ...above] : directories.has(ROOT_INO) ? [dir] : [];
+    const watched = directories.has(dir) ? [dir, ...directoriesAbove(place)]
+      : directories.has(ROOT_INO) ? [dir] : [];
     for (const ino of watched) {
       const states = await this.statesOf(ino, this.parts.first);
       const wasOpened = states.some((after, i) => {

@@ -6,7 +6,7 @@
  * are condensed into a *run*, and the runs outlast the listing.
  *
  * Invariants
- *   - only the parts of the last branch count (`verified_parts.ts`)
+ *   - only the parts of one branch count (`verified_parts.ts`)
  *   - while its runs are cached, a record is read once: a later part or an earlier time adds a scan
  *     of only the missing parts
  *   - cached runs are used only if the listing has the same parts in their range
@@ -27,6 +27,7 @@ const OVERHEAD_BYTES = 400;
 
 /** What matters of a line. */
 export interface RecordedState extends Protection {
+  crtime: bigint;
   links: readonly Link[];
 }
 
@@ -61,6 +62,9 @@ export function protectionKey({ mode, uid, gid, acl }: Protection): string {
   return `${mode} ${uid} ${gid} ${acl?.toString('latin1') ?? ''}`;
 }
 
+export const hasLink = ({ links }: RecordedState, { dir, name }: Link): boolean =>
+  links.some((link) => link.dir === dir && link.name.equals(name));
+
 export function runKey(line: InodeLine): string {
   const names = line.links.map(({ dir, name }) => `${dir} ${name.toString('latin1')}`);
   return JSON.stringify([protectionKey(archivedProtection(line)), String(line.crtime), names]);
@@ -69,7 +73,9 @@ export function runKey(line: InodeLine): string {
 function parseState(record: string): Pick<StateRun, 'key' | 'value'> {
   const line = lineOf(record);
   if ('deleted' in line) return { key: '', value: null };
-  return { key: runKey(line), value: { ...archivedProtection(line), links: line.links } };
+
+  const { crtime, links } = line;
+  return { key: runKey(line), value: { crtime, links, ...archivedProtection(line) } };
 }
 
 function parseHolder(record: string): Pick<Run<number>, 'key' | 'value'> {
@@ -104,7 +110,8 @@ async function runsSince<T>(parts: VerifiedParts, subject: Subject<T>, since: nu
 Promise<Run<T>[]> {
   if (since > parts.last) return [];
 
-  let known = subject.cache.get(subject.key);
+  const cacheKey = `${parts.key} ${subject.key}`;
+  let known = subject.cache.get(cacheKey);
   if (known === undefined || known.fingerprint !== parts.fingerprint(known.first, known.last)) {
     known = { runs: [], first: since, last: since - 1, fingerprint: 0 };
   }
@@ -119,7 +126,7 @@ Promise<Run<T>[]> {
     const last = parts.last;
     const bytes = runs.reduce((sum, { key }) => sum + OVERHEAD_BYTES + 3 * key.length, 0);
     known = { runs, first, last, fingerprint: parts.fingerprint(first, last) };
-    subject.cache.set(subject.key, known, OVERHEAD_BYTES + bytes);
+    subject.cache.set(cacheKey, known, OVERHEAD_BYTES + bytes);
   }
   return known.runs.filter(({ last }) => last >= since);
 }

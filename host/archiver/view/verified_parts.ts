@@ -1,14 +1,15 @@
 /**
- * The parts of a listing for which all later changes of permissions are known.
+ * One branch of the history (`catalogue/replay.ts`), and its parts for which all later changes of
+ * permissions are known: those that `restore` can verify (`restore/user/checked_history.ts`).
  *
- * They are the last branch of the history (`catalogue/replay.ts`), which has the inode numbers of
- * the volume, without the parts that `restore` cannot verify (`restore/user/checked_history.ts`).
+ * The last branch has the inode numbers of the volume.
  *
  * Invariant: it reads no part, only the headers in the listing.
  */
 import { lowerBound } from '../../util/lower_bound.js';
 import { Lineage } from '../catalogue/lineage.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
+import { offsetOf } from '../catalogue/positions.js';
 import { CheckedHistory } from '../restore/user/checked_history.js';
 import type { KnownParts } from '../restore/user/known_parts.js';
 import { hasSettled } from '../restore/user/permission_history.js';
@@ -41,10 +42,12 @@ export class VerifiedParts {
 
   /**
    * @param branch ascending by number
+   * @param key identifies the branch in later listings too
    * @param hasEarlierBranch a recovery or a missing part lies within the retained history
    */
   private constructor(readonly listing: Listing, private readonly branch: readonly ListedPart[],
-    private readonly lastUnverified: number, readonly hasEarlierBranch: boolean) {
+    private readonly lastUnverified: number, readonly key: string,
+    readonly hasEarlierBranch: boolean) {
     this.indexes = new Map(branch.map(({ id }, i) => [id, i]));
 
     let sum = 0;
@@ -54,21 +57,21 @@ export class VerifiedParts {
     }
   }
 
-  static async of(listing: Listing, known: KnownParts): Promise<VerifiedParts> {
+  /** @returns all branches, oldest first */
+  static async of(listing: Listing, known: KnownParts): Promise<VerifiedParts[]> {
     const store = storeOf(listing);
     const history = await CheckedHistory.load(await Lineage.allTimelines(store),
       { store, isFlawed: () => false }, known, () => undefined);
 
-    let last = { branch: 0, parts: [] as ListedPart[] };
-    for await (const { listed, branch } of history.replay()) {
-      if (branch !== last.branch) last = { branch, parts: [] };
-      last.parts.push(listed);
-    }
+    const branches: ListedPart[][] = [];
+    for await (const { listed, branch } of history.replay()) (branches[branch] ??= []).push(listed);
 
     const { head, gaps } = listing.latest;
-    const isCurrent = gaps.length === 0 && last.parts.some(({ id }) => id === head.id);
-    return new VerifiedParts(listing, last.parts, isCurrent ? history.lastUnverified : Infinity,
-      last.branch > 0);
+    const last = branches.at(-1) ?? [];
+    const isCurrent = gaps.length === 0 && last.some(({ id }) => id === head.id);
+    const lastUnverified = isCurrent ? history.lastUnverified : Infinity;
+    return branches.map((parts, i) => new VerifiedParts(listing, parts, lastUnverified,
+      parts === last ? '' : parts.at(-1)?.id ?? '', i > 0));
   }
 
   /** The numbers of the oldest and the newest part of the branch. */
@@ -78,6 +81,16 @@ export class VerifiedParts {
 
   get last(): number {
     return this.branch.at(-1)?.number ?? 0;
+  }
+
+  /** The position after its newest part. */
+  get endPosition(): number {
+    return this.positionOf(this.last) + 1;
+  }
+
+  /** @param number of a part of the branch */
+  positionOf(number: number): number {
+    return offsetOf(this.branch[0] as ListedPart) + number;
   }
 
   isInBranch(id: string): boolean {

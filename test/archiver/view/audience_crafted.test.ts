@@ -76,5 +76,5 @@ void t.test('a chmod outlasts a roll-forward that deletes the inode of the dump'
   a.part([dir(DIR), deleted(3)], { base: 2 });
 
   t.strictSame(await readableIn(a, 'd/f'), { restore: [], view: [] });
-  t.strictSame((await readableIn(a, 'd/kept')).view, [2, 3]);
+  t.strictSame(await readableIn(a, 'd/kept'), { restore: [1, 2, 3], view: [1, 2, 3] });
 });
