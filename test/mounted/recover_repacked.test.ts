@@ -1,6 +1,7 @@
 /**
  * Real programs repack archived data, and devices are lost before the result has a copy. After
  * `scoutfs recover`, each program reads its earlier data, at worst after its own index repair.
+ * SQLite also gets no journal of another state.
  *
  * The policy's default `after` keeps `run --once` from copying the new files. Each program has a
  * tree of its own, so that one program's lost file cannot bring back another's originals.
@@ -158,4 +159,80 @@ for (const [title, options, script] of LOSS_POINTS) {
   void t.test(title, options, async (t) => {
     passes(t, `${PRELUDE}\nfill${script}`);
   });
+}
+
+/** Only `archive copy` copies a file, so each database comes back in its first version. */
+const DATABASES = String.raw`
+ROWS='insert into t select hex(randomblob(100)) from generate_series(1, 2000)'
+KEEP_WAL='.dbconfig no_ckpt_on_close on'
+sql() { sqlite3 -bail $DIR/app/$1 "${'$'}{@:2}"; }
+has_rows() { sql $1 'pragma integrity_check' 'select count(*) from t' | xargs | grep -x "ok $2"; }
+# Leaves a hot journal, and a database that is corrupt without it.
+crash() {
+  ! sql $1 'pragma cache_size=1' begin "$ROWS" '.system kill -9 $PPID' || false
+  [ -s $DIR/app/$1-journal ]
+}
+
+exits 3 scoutfs setup $OLD $TARGETS $DIR | tail -n 5
+mkdir $DIR/app
+for db in wal rollback hot merged; do sql $db 'create table t(a primary key)' "$ROWS"; done
+for db in wal merged; do sql $db 'pragma journal_mode=wal'; done
+sql merged "$KEEP_WAL" "$ROWS"
+crash hot
+archive; dump
+
+sql wal "$ROWS"; sql wal "$KEEP_WAL" "$ROWS"
+sql rollback "$ROWS"; crash rollback
+has_rows hot 2000; crash hot
+has_rows merged 4000; [ ! -e $DIR/app/merged-wal ]
+scoutfs archive copy $DIR/app/{wal-wal,wal-shm,rollback-journal}
+chattr +i $DIR/app/wal-wal
+scoutfs archive run --once -p $DIR
+
+exits 1 scoutfs archive restore $DIR/app --to /scratch/restored
+says 'wal: wal-wal was written after'; says 'rollback: rollback-journal was written after'
+omits 'hot.* was written after'
+
+databases_work() {
+  scoutfs archive stage $DIR/app
+  for db in wal rollback hot; do has_rows $db 2000; done
+  for journal in wal-wal rollback-journal; do
+    kept=$(sed -n "s|^loss: app/$journal: .* moved to \([^;]*\);.*|\1|p" $CONFIG/recovery-*.txt)
+    scoutfs archive stage $DIR/$kept; cmp $DIR/$kept /scratch/restored/$journal
+  done
+
+  command=$(sed -n "s|^loss: app/merged-wal: .* get it with '\(.*\)'$|\1|p" $CONFIG/recovery-*.txt)
+  command=${'$'}{command/NEW_PATH/$DIR/app/merged-wal}
+  ${'$'}{command/PATH/app/merged-wal}
+  has_rows merged 4000
+}
+`;
+
+const withSqlite =
+  { skip: skipWithoutRecoverHost() || skipWithout('sqlite3') || skipWithout('chattr') };
+const nightlyWithSqlite = { skip: skipUnlessNightly() || withSqlite.skip };
+
+const DATABASE_ROUTES: typeof LOSS_POINTS = [
+  ['SQLite gets no journal of another state from a dump', withSqlite, `
+    lose_host; recover 4 $KIT $NEW $DIR; says 'Load the dump'; databases_work`],
+
+  ['SQLite gets no journal of another state from a rebuild', nightlyWithSqlite, `
+    lose_host; recover 4 $KIT $NEW --no-dump $DIR; databases_work`],
+
+  ['SQLite gets no journal of another state on a new data device', nightlyWithSqlite, `
+    scoutfs umount $DIR; blank data; recover 4 $KIT $DIR; databases_work`],
+
+  ['SQLite gets no journal of another state on its old data device', nightlyWithSqlite, `
+    scoutfs umount $DIR; blank meta; recover 4 $KIT $DIR; databases_work`],
+
+  ['a rebuild on an ordinary mount reports a journal under retention', withSqlite, `
+    scoutfs archive policy -p $DIR >policy; scoutfs umount $DIR
+    scoutfs mkfs -q -Q 0,127.0.0.1,42999 /dev/newmeta /dev/newdata
+    scoutfs mount -o quorum_slot_nr=0,metadev_path=/dev/newmeta /dev/newdata $DIR
+    exits 1 scoutfs archive rebuild -p $DIR policy
+    says 'app/wal-wal: .* it cannot be moved'; says 'app/rollback-journal: .* it is moved'`],
+];
+
+for (const [title, options, script] of DATABASE_ROUTES) {
+  void t.test(title, options, async (t) => { passes(t, DATABASES + script); });
 }
