@@ -227,12 +227,12 @@ const DATABASE_ROUTES: typeof LOSS_POINTS = [
 
   ['a rebuild on an ordinary mount reports a journal under retention', withSqlite, `
     scoutfs archive policy -p $DIR >policy; scoutfs umount $DIR
-    scoutfs mkfs -q -Q 0,127.0.0.1,42999 /dev/newmeta /dev/newdata
+    scoutfs mkfs -Q 0,127.0.0.1,42999 /dev/newmeta /dev/newdata
     scoutfs mount -o quorum_slot_nr=0,metadev_path=/dev/newmeta /dev/newdata $DIR
     exits 1 scoutfs archive rebuild -p $DIR policy
     says 'app/wal-wal: .* it cannot be moved'; says 'app/rollback-journal: .* it is moved'`],
 ];
 
 for (const [title, options, script] of DATABASE_ROUTES) {
-  void t.test(title, options, async (t) => { passes(t, DATABASES + script); });
+  void t.test(title, { ...options }, async (t) => { passes(t, DATABASES + script); });
 }
