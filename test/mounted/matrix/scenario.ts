@@ -34,7 +34,7 @@ export interface Outcome {
 /** The upper layers of the host's overlays have all that `setup` has installed. */
 const SAVE = `cd /.layers; find etc usr var backup ! -type c >/scratch/list
   tar -cf /scratch/site.tar --sparse --no-recursion -T /scratch/list \\
-    -C / --recursion root scratch/{snapshot,meta,data}`;
+    -C / --recursion root scratch/{snapshot,meta,data} $(cd /; find scratch -name tape)`;
 
 const FINGERPRINT = 'fingerprint /backup /etc/scoutfs /etc/fstab /scratch/{meta,data}';
 

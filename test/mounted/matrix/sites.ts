@@ -94,7 +94,7 @@ export const TAPE: Site = {
     echo "tape: {command: $TAPE, sequential: true, dumps: {every: 1s, keep: 24}}"`,
   functions: SINGLE_HOST + TAPE_HOST,
   recoveredStatus: 3,
-  isCopyable: false,
+  isCopyable: true,
 };
 
 export const SITES = [DIRECTORIES, CLUSTER, BUCKET, TAPE];
