@@ -25,7 +25,9 @@ import { containerOf, isWhole, nameOfObject } from './stored.js';
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
 const COPY = 'scoutfs.hide.arc.copy.';
-const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued', 'scoutfs.hide.arc.unread'];
+const REQUEST = 'scoutfs.hide.srch.arc.request.0';
+const GATEWAY =
+  ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued', 'scoutfs.hide.arc.unread', REQUEST];
 const CONFLICT = 'scoutfs.hide.srch.arc.conflict';
 const MARKS = ['scoutfs.hide.srch.arc.failed', CONFLICT];
 /** An agent does not try a target again at once after an outage. */
@@ -53,7 +55,7 @@ export class Oracles implements Observer {
   private readonly recopied = new Set<number>();
 
   constructor(private readonly site: Site, private readonly recovery: Recovery,
-    private readonly requested: ReadonlySet<number>) {
+    private readonly requested: Set<number>) {
     this.records = new Records(site);
   }
 
@@ -251,6 +253,13 @@ export class Oracles implements Observer {
     const container = REFERENCE.exec(name)?.[1];
     const file = nameOf(site.history.of(node));
     if (record === null && container === undefined) {
+      // The agent requests a file under `release: never`. A rename can precede its write.
+      const wasKeptOnline = site.history.of(node).attributes
+        .some(({ paths }) => paths.some((path) => path.startsWith('pin/')));
+      if (name === REQUEST && wasKeptOnline) this.requested.add(node.uid);
+      if (name === GATEWAY[0] && (Number(node.xattrs.get(name) ?? 0) & ~Number(value) & 8) !== 0) {
+        site.violate('progress', `dropped an unknown bit from the flags of ${file}`);
+      }
       const isAllowed = GATEWAY.includes(name) ? this.requested.has(node.uid)
         : MARKS.includes(name) && (value === null || this.isExcused(node));
       if (!isAllowed) site.violate('ctime', `changed ${name} of ${file} to ${String(value)}`);
