@@ -269,7 +269,9 @@ export const KINDS: readonly Kind[] = [
   {
     name: 'purged-files',
     create: 'put secret',
-    change: 'rm secret; scoutfs archive purge --confirm secret',
+    // On tape, the data remains, and the command therefore exits with 1.
+    change: `rm secret
+      scoutfs archive purge --confirm secret || [ -d /scratch/tape ]`,
     works: 'exits 1 scoutfs archive restore --at $EARLIER secret; [ ! -e secret ]',
   },
   {
