@@ -111,7 +111,7 @@ AsyncGenerator<ListedLoss> {
   }
   for await (const element of jsonElements(chunks, 'losses', LOSS_BYTES_MAX)) {
     const loss = lossOfJson(element as Loss);
-    if (loss.ino !== 0) yield loss;
+    if (loss.ino !== 0 || loss.kind === 'quota') yield loss;
   }
 }
 

@@ -75,16 +75,16 @@ export function restoreLosses(host: ArchiveHost, losses: AsyncIterable<ListedLos
   const { fileSystem, ...tree } = host.tree();
 
   let lacksRules = false;
-  async function* noted(): AsyncIterable<ListedLoss> {
+  async function* ofFiles(): AsyncIterable<ListedLoss> {
     for await (const loss of losses) {
-      lacksRules ||= loss.kind === 'quota';
-      yield loss;
+      if (loss.kind === 'quota') lacksRules = true;
+      else yield loss;
     }
   }
 
   return withStoredTargets(host, options, async (recovery, written) => {
     const restored = await restoreFiles(recovery, {
-      sources: [], losses: noted(), isList: true, to: undefined, overwrite,
+      sources: [], losses: ofFiles(), isList: true, to: undefined, overwrite,
       released: isReleased ? host.effects() : undefined,
       mount: { ...tree, volume: host.volume, written },
       ...fileSystem && { fileSystem },

@@ -214,6 +214,10 @@ void t.test('the report of a repair brings lost rules back, and keeps newer ones
   await restore('The volume was repaired.\n');
   t.strictSame(rulesOf(s.mount), [limit(2, 5)], 'only if the repair has lost any');
 
-  await restore('quota: quota rules may be missing or outdated\nThe volume was repaired.\n');
-  t.strictSame(rulesOf(s.mount), [limit(1, 10), limit(2, 5), RAW]);
+  for (const report of ['quota: quota rules may be missing or outdated\n',
+    JSON.stringify({ losses: [{ kind: 'quota', ino: 0, paths: [] }] })]) {
+    setRules(s.mount, limit(2, 5));
+    await restore(report);
+    t.strictSame(rulesOf(s.mount), [limit(1, 10), limit(2, 5), RAW]);
+  }
 });
