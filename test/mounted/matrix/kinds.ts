@@ -253,7 +253,8 @@ export const KINDS: readonly Kind[] = [
     works: `grep -q '/increment$' full || {
         line=$(grep -a "^loss: $TREE/$KIND/increment: " $REPORT)
         command=$(grep -oE "scoutfs archive restore [^']*" <<<$line)
-        eval "$(sed "s| PATH| $PWD/increment|; s|NEW_PATH|/scratch/increment|" <<<$command)"
+        eval "$(sed "s| PATH| $DIR/$TREE/$KIND/increment|; s|NEW_PATH|/scratch/increment|" \\
+          <<<$command)"
         grep -q '/increment$' /scratch/increment; rm /scratch/increment
       }`,
   },
