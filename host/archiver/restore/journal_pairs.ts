@@ -8,16 +8,16 @@
  *
  * Invariant: nothing here changes the destination. Names have one character per byte.
  */
-import { pathText } from '../../env/os/path_bytes.js';
+import { escapePath, pathText } from '../../env/os/path_bytes.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { hasData, recordsOf } from '../catalogue/records.js';
-import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
 import { containerTimeMs } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
+import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
-import { namesOf, placeOf } from './report.js';
+import { namesOf, pathOf, placeOf } from './report.js';
 import type { TreeDirectory } from './tree.js';
 import { inParent } from './tree.js';
 import type { Leaf } from './versions.js';
@@ -39,37 +39,55 @@ export function copiedMs(line: InodeLine, mtime: bigint): number {
     .reduce((max, { container }) => Math.max(max, containerTimeMs(container)), 0);
 }
 
-/** Reports the restored files whose database or journal was written after their version. */
+/** The file has had the restored contents until `untilMs`, and others by `changedMs`. */
+type Row = [names: string[], untilMs: number, changedMs: number | null];
+
+const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
+
+/**
+ * Reports the restored files whose database or journal was written after their version. That is a
+ * conflict if the file is known to have changed in between. Otherwise the pair can be valid.
+ */
 export class RestoredPairs implements AsyncDisposable {
   private readonly files: SpillTable;
 
   /** @param catalogueMs the time of the state that is restored */
-  constructor(spill: Spill, private readonly catalogueMs: number) {
-    this.files = new SpillTable(spill);
+  constructor(private readonly recovery: Recovery, private readonly catalogueMs: number) {
+    this.files = new SpillTable(recovery.spill);
   }
 
-  async add({ inode, newest }: Leaf, place: Place): Promise<void> {
+  async add({ inode, newest }: Leaf, place: Place, oldMtime: bigint | undefined): Promise<void> {
     if (typeOf(inode) !== 'file' || !hasData(inode)) return;
 
     const knownMs = inode === newest ? this.catalogueMs : copiedMs(inode, inode.mtime);
-    const untilMs = Math.max(knownMs, Number(inode.mtime / 1_000_000n));
+    const untilMs = Math.max(knownMs, msOf(inode.mtime));
+
+    const lastMtime = inode === newest ? oldMtime : newest.mtime;
+    const changedMs = lastMtime !== undefined && lastMtime > inode.mtime ? msOf(lastMtime) : null;
+
     const names = namesOf(place).map((name) => name.toString('latin1'));
-    await this.files.add(JSON.stringify([names, untilMs]));
+    await this.files.add(JSON.stringify([names, untilMs, changedMs] satisfies Row));
   }
 
   /** Call it when the destination has its files. */
   async report(top: TreeDirectory, report: Report): Promise<void> {
     for await (const row of this.files.drain()) {
-      const [names, untilMs] = JSON.parse(row) as [string[], number];
+      const [names, untilMs, changedMs] = JSON.parse(row) as Row;
       const path = names.map((name) => Buffer.from(name, 'latin1'));
 
       const later = await unless(inParent(top, path, (parent, name) =>
         laterPartner(parent, name.toString('latin1'), untilMs)), 'ENOENT', 'ENOTDIR', 'EACCES');
       if (later === null) continue;
 
-      report.problem(placeOf(path), 'conflict', `${pathText(later)} was written after this `
-        + 'version; a journal from another time corrupts its database, so move the journal away '
-        + 'before you open the database');
+      const danger = `${pathText(later.name)} was written after this version; a journal from `
+        + 'another time corrupts its database';
+      if (changedMs !== null && changedMs < later.mtimeMs) {
+        report.problem(placeOf(path), 'conflict',
+          `${danger}, so move the journal away before you open the database`);
+      } else {
+        const shown = escapePath(pathOf(placeOf(path)));
+        this.recovery.err(`${shown}: ${danger}, so check a copy of the two files first`);
+      }
     }
   }
 
@@ -79,7 +97,7 @@ export class RestoredPairs implements AsyncDisposable {
 }
 
 async function laterPartner(directory: TreeDirectory, name: string, untilMs: number):
-Promise<Buffer | null> {
+Promise<{ name: Buffer; mtimeMs: number } | null> {
   const database = databaseOf(name);
   const partners =
     database === undefined ? JOURNAL_SUFFIXES.map((each) => name + each) : [database];
@@ -88,7 +106,9 @@ Promise<Buffer | null> {
     await using entry = await unless(directory.openEntry(partner), 'ENOENT', 'ENAMETOOLONG');
     const stat = await entry?.inode();
     if (stat === undefined || typeOf({ mode: Number(stat.mode) }) !== 'file') continue;
-    if (stat.size > 0n && stat.mtimeNs / 1_000_000n > untilMs) return partner;
+
+    const mtimeMs = msOf(stat.mtimeNs);
+    if (stat.size > 0n && mtimeMs > untilMs) return { name: partner, mtimeMs };
   }
   return null;
 }

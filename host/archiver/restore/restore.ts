@@ -310,7 +310,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     new Holdings(recovery, [...purges, (id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   const volume = o.mount?.volume;
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
-  await using pairs = new RestoredPairs(recovery.spill, snapshot.chain.head.timeMs);
+  await using pairs = new RestoredPairs(recovery, snapshot.chain.head.timeMs);
   await syncTree(recovery, {
     top, volume, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => joined(listed?.renamed.steps(),
@@ -318,7 +318,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     ...listed && { substitutes },
-    onOtherState: (leaf, place) => pairs.add(leaf, place),
+    onOtherState: (leaf, place, oldMtime) => pairs.add(leaf, place, oldMtime),
     ...volume && { piecesOf: (segment) => storedPieces({ volume, tuning }, segment) },
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,

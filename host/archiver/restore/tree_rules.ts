@@ -40,7 +40,7 @@ export interface TreeRules {
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
   /** Gets each name that has an older version, or is new in a directory that existed. */
-  onOtherState?(leaf: Leaf, place: Place): Promise<void>;
+  onOtherState?(leaf: Leaf, place: Place, oldMtime: bigint | undefined): Promise<void>;
   /** Whether an entry counts as different, whatever its contents. */
   isOutdated?(old: TreeFile, leaf: Leaf): Promise<boolean>;
   /**

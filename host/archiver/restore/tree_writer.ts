@@ -235,6 +235,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
     if (old !== null && likeness === 'different' &&
       await this.o.mayReplace?.(old, leaf, place) === false) return;
 
+    const needsMtime = likeness === 'different' && this.o.onOtherState !== undefined;
+    const oldMtime = needsMtime ? (await old?.inode())?.mtimeNs : undefined;
+
     await using linked = likeness !== 'different' || source === undefined ? null
       : await linkOrReplace(this.dest, level, leaf, source, old !== null);
     await using created = likeness !== 'different' || linked !== null ? null
@@ -251,7 +254,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const isNewest = !isCopy && (source?.isNewest ?? likeness === 'newest');
     if (!isNewest) leaf.report(this.o.report, place);
     if (!isNewest && (inode !== leaf.newest || (made !== null && level.existed))) {
-      await this.o.onOtherState?.(leaf, place);
+      await this.o.onOtherState?.(leaf, place, oldMtime);
     }
     if (made !== null || this.o.isReplica === true) await finish(this.dest, file, place, inode);
     if (source === undefined && leaf.nlink > 1) {

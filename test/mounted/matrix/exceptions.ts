@@ -142,7 +142,7 @@ const RESTORE_EXCEPTIONS: readonly Exception[] = [
     trees: ['changed'],
     aspects: /^state$/,
     becomes: /^(corrupt|ok .*)$/,
-    manual: ['reference/lost-files.md', 'restore moves nothing. It reports a conflict if the other '
+    manual: ['reference/lost-files.md', 'restore moves nothing. It warns if the other '
       + 'file in the destination was written after the restored version.'],
   },
   {
