@@ -199,6 +199,7 @@ databases_work() {
   for journal in wal-wal rollback-journal; do
     kept=$(sed -n "s|^loss: app/$journal: .* moved to \([^;]*\);.*|\1|p" $CONFIG/recovery-*.txt)
     scoutfs archive stage $DIR/$kept; cmp $DIR/$kept /scratch/restored/$journal
+    ! grep "^loss: app/$journal: the catalogue" $CONFIG/recovery-*.txt || false
   done
 
   command=$(sed -n "s|^loss: app/merged-wal: .* get it with '\(.*\)'$|\1|p" $CONFIG/recovery-*.txt)
