@@ -220,7 +220,8 @@ class TreeSync {
     const { data: pins } = this.o;
     if (typeof pins === 'string' || contents === null) return null;
     if (contents.conflict !== null) {
-      return isRecovery(this.o) ? await asConflict(pins, contents, contents.conflict) : null;
+      const { keepsConflicts } = this.versions;
+      return keepsConflicts ? await asConflict(pins, contents, contents.conflict) : null;
     }
     if (contents.record.inconsistentMs !== undefined) return null;
 
@@ -266,7 +267,7 @@ class TreeSync {
       return contents !== null;
     }
     const released = isRetry ? null : await this.releasable(leaf, place);
-    if (released === null && contents?.conflict != null && isRecovery(this.o)) {
+    if (released === null && contents?.conflict != null && this.versions.keepsConflicts) {
       this.o.report.problem(place, 'failed', 'cannot keep its conflict, because one of the two '
         + 'copies is out of reach; restore the earlier one with --at');
     }
@@ -337,7 +338,7 @@ export async function syncTree(recovery: Recovery, options: SyncOptions): Promis
   const { data, holdings, top } = o;
   await using versions =
     new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');
-  versions.keepsConflicts = isRecovery(o);
+  versions.keepsConflicts = isRecovery(o) && data !== 'online';
   const totalBytes = await versions.plan(o.steps(), o.total);
   const progress = new SyncProgress(recovery.progress, o.report, o.total, totalBytes);
   await o.onPlanned?.();

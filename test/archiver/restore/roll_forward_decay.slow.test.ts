@@ -1,14 +1,15 @@
 /** A conflict that was found after the dump comes back with both of its sides. */
 import t from 'tap';
 import { resolveConflict } from '../../../host/archiver/commands/resolve.js';
+import { restore } from '../../../host/archiver/restore/restore.js';
 import { verifyOnline } from '../../../host/archiver/stage/conflict.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { QUARANTINE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
-import { loadDump } from '../sim_tree.js';
-import { adoptIn, archive, put, takeover, textsOf, treeOf, withKills } from './site.js';
+import { loadDump, simFileSystem } from '../sim_tree.js';
+import { adoptIn, archive, command, put, takeover, textsOf, treeOf, withKills } from './site.js';
 
 const KEEP = `${ON_DEMAND}keep: 1d\n`;
 const FORWARD = { rollForward: true };
@@ -88,4 +89,21 @@ void t.test('the tip stays open if the earlier copy is missing', async (t) => {
 
   const mount = loadDump(dumps[0] as SimCluster, { offline: true }).mount();
   t.match(await adoptIn(s, mount, FORWARD), { status: 1, openTips: { length: 1 } });
+});
+
+void t.test('a restore after a repair gives advice that fits the file it has made', async (t) => {
+  for (const [isReleased, advice] of [[false, /with --at$/], [true, /archive resolve/]] as const) {
+    const { s } = await decayed();
+    const losses = [{ kind: 'removed' as const, ino: Number(s.mount.find('scan').ino),
+      paths: [Buffer.from('/scan')], newPath: null, inodeRanges: [] }];
+    s.mount.unlink('scan');
+
+    const { report } = await command(s, {}, (recovery, ctx, volume) => restore(recovery, {
+      sources: [], isList: true, losses, to: undefined, overwrite: false,
+      released: isReleased ? ctx : undefined,
+      mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
+    }));
+    t.equal(report.problemCount, 1);
+    t.match(report.problems, [{ kind: 'conflict', reason: advice }]);
+  }
 });
