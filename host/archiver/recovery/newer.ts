@@ -140,6 +140,7 @@ export class Difference {
   private readonly base: Snapshot | null;
   /** Without a base, any recent change of an inode may be a user's. */
   private readonly suspectsChanges: boolean;
+  private readonly isResumed: boolean;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
@@ -151,6 +152,7 @@ export class Difference {
     this.batch = new InodeBatch(ctx);
     this.base = base;
     this.isLate = isLate;
+    this.isResumed = isResumed;
     this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
@@ -261,12 +263,25 @@ export class Difference {
     return createdSeq > fork.lastSharedSeq || this.isCreatedAfterHead(own, createdSeq);
   }
 
+  /** Whether a user may have made a file immutable since the fork. See also `conflicts`. */
+  async isNewlyImmutable(own: InodeLine): Promise<boolean> {
+    const isFromFork = own.dataSeq <= this.fork.lastSharedSeq;
+    if (!own.retention || !isFromFork || this.isLate || this.shared.has(own.ino)) return false;
+    return (await this.baseLineOf(own))?.retention !== true && await this.isTouched(own);
+  }
+
   private async isInBase(own: InodeLine): Promise<boolean> {
+    const was = await this.baseLineOf(own);
+    return was !== null && isEqual(was, own);
+  }
+
+  /** Unlike a path, it also finds an inode whose directory was renamed. */
+  private async baseLineOf(own: InodeLine): Promise<InodeLine | null> {
     for (const { dir, name } of own.links) {
       const was = (await this.base?.lookup([withoutAsideSuffix(name)], dir))?.inode;
-      if (was?.ino === own.ino && isEqual(was, own)) return true;
+      if (was?.ino === own.ino && isSameInode(was, own)) return was;
     }
-    return false;
+    return null;
   }
 
   /** Whether the catalogue lacks an inode because it was created after the last part. */
@@ -372,6 +387,10 @@ export class Difference {
       if (own === null) return this.isByPath || atPath?.inode.ino === item.inode.ino;
       if (this.isLate) return true;
 
+      // An interrupted roll-forward has cleared the flag in order to set the times.
+      const mayBeUnsealed = this.isResumed && !own.retention && elsewhere.length === 0;
+      if (mayBeUnsealed && isEqual({ ...own, retention: true }, item.inode)) return false;
+
       // The archive can have undone a change that the dump has.
       const change = await this.changeOf(own);
       if (change === 'doubtful') this.conflicts.add(item.inode.ino);
@@ -381,7 +400,8 @@ export class Difference {
 
     const [ownPath] = elsewhere;
     const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
-    const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
+    const isAtPath = was !== null && isSameInode(was.inode, own);
+    const ownBase = isAtPath ? was.inode : await this.baseLineOf(own);
     const mayBeRenamed = ownPath !== undefined && this.suspectsChanges &&
       await this.mayBeMoved(own, item.dir);
     if (!mayBeRenamed && !await this.hasOwnAttributes(own, ownBase, item.inode)) return false;

@@ -9,7 +9,7 @@
  * has changed.
  *
  * Invariants
- *   - what was created or written here since the fork is neither replaced nor removed
+ *   - what was created, written or made immutable here since the fork is not replaced or removed
  *   - data goes only if a target has just shown its copy, if it exists nowhere, or if its file
  *     was purged. Other data goes to the quarantine.
  *   - nothing is pruned by a catalogue with gaps. One that may lack files prunes only the former
@@ -240,12 +240,20 @@ class RollForward {
       ? own.links.length === 1 || !difference.outdated.has(own.ino)
       : await this.isUsersWork(own, place, null);
     if (stays) return;
+    await this.checkNotProtected(own);
     if (isDirectory(own)) {
       await unless(directory.removeDirectory(name), 'ENOTEMPTY');
       return;
     }
     if (own.links.length === 1) await this.preserve(file, own, place);
     await directory.unlink(name);
+  }
+
+  /** The private mount of `recover` would not refuse the change. @throws Problem */
+  private async checkNotProtected(own: InodeLine): Promise<void> {
+    if (!await this.difference.isNewlyImmutable(own)) return;
+    throw new Problem('exists', 'kept, because it was made immutable in this volume; the archive '
+      + 'has deleted or replaced it');
   }
 
   /** @param theirs what the catalogue has at that place */
@@ -281,6 +289,7 @@ class RollForward {
     }
 
     if (leaf.refusal !== null) throw leaf.refusal;
+    await this.checkNotProtected(own);
     // Diverged histories count versions separately.
     const isOlder = (inode !== newest || !difference.isLate) && inode.version < own.version;
     if (isSameInode(own, newest) && isOlder && !await this.isLost(own)) {
@@ -329,7 +338,8 @@ class RollForward {
   private guarded<T>(place: Place, work: () => Promise<T>): Promise<T | null> {
     return work().catch((e: unknown) => {
       rethrowIfFatal(e);
-      this.report.problem(place, 'failed', this.tree.refusals.reasonOf(e));
+      const kind = e instanceof Problem ? e.kind : 'failed';
+      this.report.problem(place, kind, this.tree.refusals.reasonOf(e));
       return null;
     });
   }

@@ -25,13 +25,15 @@ export interface Options {
   allowGaps?: boolean;
   /** Kills the command before this call to the volume; it then fails with `KILLED`. */
   killAt?: number;
+  /** Likewise, before the first call at which this holds. */
+  killIf?: () => boolean;
   /** Gets the lines of standard error. */
   err?: (line: string) => void;
 }
 
-export function command<T>(s: Scene,
-  { volume = s.mount.volume(), atMs, allowGaps = false, killAt, err = () => undefined }: Options,
+export function command<T>(s: Scene, o: Options,
   run: (recovery: Recovery, ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
+  const { volume = s.mount.volume(), atMs, allowGaps = false, err = () => undefined } = o;
   return s.with(async (ctx) => {
     await using recovery = await Recovery.open(
       { ...ctx.effects, scratch: memoryScratch, err }, ctx.policy, ctx.archive.id,
@@ -39,7 +41,7 @@ export function command<T>(s: Scene,
     let calls = 0;
     const killed = new Promise<never>((_, reject) => {
       volume.onStep ??= () => {
-        if (++calls !== killAt) return;
+        if (++calls !== o.killAt && o.killIf?.() !== true) return;
         volume.kill();
         reject(new Error(KILLED));
       };
