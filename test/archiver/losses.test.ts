@@ -7,6 +7,7 @@ import { permitWithoutChange } from '../../host/archiver/policy/permit.js';
 import { STATE } from '../../host/archiver/state/keys.js';
 import { DEAD } from '../../host/archiver/state/ledger.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
+import { KEYS } from './codec_rig.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { adopt, archived, corruptBlock, firstLedger, stage } from './scene_steps.js';
@@ -80,10 +81,13 @@ void t.test('a lost target leaves without --confirm if another has everything', 
   await t.resolves(s.setPolicy(ONE));
 });
 
+const firstPartOn = ({ objects }: MemoryTarget): string =>
+  [...objects.keys()].find((key) => key.startsWith('n/0')) ?? '';
+
 /** Flips a bit in the first catalogue part on `near`, which keeps its size. */
 async function withCorruptPart(): Promise<Scene> {
   const s = await archived(TWO + AT_ONCE);
-  s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/0')) ?? '', 100);
+  s.near.corrupt(firstPartOn(s.near), 100);
   return s;
 }
 
@@ -101,6 +105,35 @@ void t.test('a lost target may have the only intact copy of a part', async (t) =
   await t.rejects(s.setPolicy(ONE), /far cannot be listed.*catalogue part 1.*--confirm/);
   await t.resolves(s.setPolicy(ONE, true));
 });
+
+void t.test('a part that the remaining target cannot read does not count', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'get' && key === firstPartOn(s.near)) throw new TargetError('down', 'near', 'EIO');
+  };
+  await t.rejects(s.setPolicy(ONE, true), /far has catalogue parts.*target near.*EIO/);
+
+  s.near.onStep = null;
+  await t.resolves(s.setPolicy(ONE));
+});
+
+for (const isCorrupt of [false, true]) {
+  void t.test(`a remaining part is checked without its key; corrupt: ${isCorrupt}`, async (t) => {
+    const near = `near: {folder: /n, identity: /id, encrypt: [${KEYS[0].recipient}], `
+      + 'recipients: 1}';
+    const s = await archived(
+      `targets: {${near}, far: {folder: /f}}\nrules: [{copies: [near, far]}]\n${AT_ONCE}`);
+    await stage(s, 'a');
+    s.secrets.clear();
+
+    const key = firstPartOn(s.near);
+    if (isCorrupt) s.near.corrupt(key, (s.near.objects.get(key)?.bytes.length ?? 0) - 1);
+
+    const removal = s.setPolicy(`targets: {${near}}\n`, true);
+    if (isCorrupt) await t.rejects(removal, /far has catalogue parts.*scoutfs archive verify/);
+    else await t.resolves(removal);
+  });
+}
 
 for (const isWhole of [false, true]) {
   void t.test(`the old location cannot be listed; the new one is whole: ${isWhole}`, async (t) => {

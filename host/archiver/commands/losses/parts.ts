@@ -6,7 +6,9 @@
  * Invariant: a part on a remaining target is read before it counts, because a listing does not show
  * corruption.
  */
+import { Part } from '../../catalogue/part.js';
 import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
+import { checkWithoutKey, readReplica } from '../../catalogue/part_store.js';
 import { StateFiles, isExpected } from '../../catalogue/state.js';
 import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
@@ -19,18 +21,24 @@ const VERIFY = "run 'scoutfs archive verify', which replaces a corrupt part";
 
 interface LeavingPart {
   part: ListedPart;
-  /** A remaining target lists it, so the agent sees no need to copy it. */
-  isListed: boolean;
+  /** If a remaining target lists it, so that the agent sees no need to copy it. */
+  remedy: string | null;
   /** Of its read, if that failed. */
   error?: string;
 }
 
-/** `absent` if every replica is corrupt, and `unknown` if one cannot be read now. */
-async function healthOf(store: PartStore, part: ListedPart):
-Promise<'intact' | 'absent' | 'unknown'> {
+/** @returns null if a replica is intact, else what is wrong with each */
+async function failuresOf(store: PartStore, part: ListedPart): Promise<ReadFailure[] | null> {
   const failures: ReadFailure[] = [];
-  if (await store.read(part, (failure) => failures.push(failure)) !== null) return 'intact';
-  return failures.every(({ corrupt }) => corrupt) ? 'absent' : 'unknown';
+  for (const replica of part.replicas) {
+    const read = await readReplica(replica, store.archive, part.id);
+    if (read instanceof Part) return null;
+
+    const failure = read.needsKey === true ? await checkWithoutKey(replica) : read;
+    if (failure === null) return null;
+    failures.push(failure);
+  }
+  return failures;
 }
 
 /** The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt. */
@@ -42,16 +50,20 @@ async function leavingPart(ctx: Context, store: PartStore, parts: readonly Liste
     const part = { ...listed, replicas: listed.replicas.filter((each) => !staying.includes(each)) };
     if (part.replicas.length === 0) continue;
 
+    const defects = await failuresOf(store, { ...listed, replicas: staying });
+    if (defects === null) continue;
+
     // An interrupted upload can leave a truncated object on either side.
     const isListed = part.replicas.every(({ size }) => staying.some((each) => each.size === size));
-    const health = await healthOf(store, { ...listed, replicas: staying });
-    if (health === 'intact' || (health === 'unknown' && isListed)) continue;
+    const unread = defects.find(({ corrupt }) => !corrupt);
+    const remedy = unread !== undefined ? `${unread.message}; try again when that can be read`
+      : isListed ? VERIFY : null;
 
     const failures: ReadFailure[] = [];
     const contents = await reader.read(part, (failure) => failures.push(failure));
-    if (contents !== null) return { part, isListed };
+    if (contents !== null) return { part, remedy };
     const error = failures.find(({ corrupt }) => !corrupt)?.message;
-    if (error !== undefined) return { part, isListed, error };
+    if (error !== undefined) return { part, remedy, error };
   }
   return undefined;
 }
@@ -76,7 +88,7 @@ Promise<number | undefined> {
   for (const part of parts) {
     const entry = await files.part(part.number);
     if (entry === null || !isExpected(entry) || !entry.ids.includes(part.id)) continue;
-    if (await healthOf(store, part) === 'absent') return part.number;
+    if (await failuresOf(store, part) !== null) return part.number;
   }
   return undefined;
 }
@@ -113,8 +125,7 @@ AsyncGenerator<Loss> {
     (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
   if (ahead.length === 0) return;
 
-  const advice = found?.isListed === true ? VERIFY
-    : "let the agent copy them, or run 'scoutfs archive run --once'";
+  const advice = found?.remedy ?? "let the agent copy them, or run 'scoutfs archive run --once'";
   yield {
     kind: 'neededPart',
     what: `target ${ahead.join(', ')} has catalogue parts that ${used.join(', ')} lacks`,
@@ -157,8 +168,8 @@ AsyncGenerator<Loss> {
   const { ctx, leaving, remaining, renamed, subject } = evidence;
   const found = await leavingPart(ctx, store, parts, [...remaining, ...renamed]);
   if (found !== undefined) {
-    const { part, isListed, error } = found;
-    const advice = isListed ? `${VERIFY}; or give them up with --confirm` : COPY_OR_CONFIRM;
+    const { part, remedy, error } = found;
+    const advice = remedy === null ? COPY_OR_CONFIRM : `${remedy}; or give them up with --confirm`;
     yield {
       kind: 'retainedPart',
       what: `${subject} has catalogue parts within 'keep' that no other target shows, such as `
