@@ -6,6 +6,8 @@ import t from 'tap';
 import { readCounters } from '../../host/archiver/state/counters.js';
 import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { beginRecovery, continueRecovery } from './forks/recover.js';
+import { startWorld } from './forks/starts.js';
 import { adoptIn, archive, command, put, takeover } from './restore/site.js';
 import type { Options } from './restore/site.js';
 import { AT_ONCE, ONE, Scene } from './scene.js';
@@ -135,5 +137,19 @@ for (const [name, act] of Object.entries<(s: Scene, mount: SimMount) => Promise<
     await put(mount, { new: 'y' });
     const created = [...snapshot.nodes.keys()].filter((ino) => !kept.has(ino));
     t.strictSame(created.filter((ino) => ino < s.cluster.nextIno), []);
+  });
+}
+
+// No owner record shows the numbers of an earlier release, or those since a target's last write.
+for (const lost of ['none', 'data'] as const) {
+  void t.test(`recover skips the numbers that follow a snapshot; lost: ${lost}`, async (t) => {
+    const world = (await startWorld('archived')).next();
+    t.ok(await beginRecovery(world, { lost, rollback: null }));
+    const snapshotIno = world.volume.cluster.nextIno;
+    world.volume.cluster.skipsInos = true;
+    await continueRecovery(world);
+
+    const margins = Math.floor((world.volume.cluster.nextIno - snapshotIno) / 2 ** 28);
+    t.equal(margins, 1, 'one margin of 2^28, so that the numbers keep their 32 bits');
   });
 }

@@ -4,7 +4,7 @@
  *
  * Invariants
  *   - the numbers are skipped before the recovery creates a file
- *   - a repetition skips nothing more, unless the archive shows later numbers
+ *   - a repetition skips nothing more, unless the archive or the caller knows later numbers
  */
 import { INO_MARGIN, nextInoAfterLoss } from '../../core/load_gap.js';
 import type { Clock } from '../../env/clock.js';
@@ -22,19 +22,21 @@ export interface SkipDeps {
   loss(line: string): void;
 }
 
-/** No higher inode number had been issued at that time, as far as the archive shows. */
+/** No higher inode number is known to have been issued at that time. */
 interface Issued {
   ino: number;
   timeMs: number;
 }
 
 /** A catalogue omits deleted inodes, but it is all that earlier releases have recorded. */
-function issuedOf(store: PartStore, snapshot: Snapshot | null): Issued | null {
+export function issuedIn({ highestIno, chain }: Snapshot): Issued {
+  return { ino: highestIno, timeMs: chain.head.timeMs };
+}
+
+function issuedOf(store: PartStore, other: Issued | null): Issued | null {
   const known = ownerRecords(store).flatMap(({ nextIno, timeMs }) =>
     (nextIno === undefined ? [] : { ino: nextIno, timeMs }));
-  if (snapshot !== null) {
-    known.push({ ino: snapshot.highestIno, timeMs: snapshot.chain.head.timeMs });
-  }
+  if (other !== null) known.push(other);
   if (known.length === 0) return null;
 
   return known.reduce((a, b) =>
@@ -42,13 +44,14 @@ function issuedOf(store: PartStore, snapshot: Snapshot | null): Issued | null {
 }
 
 /**
+ * @param other what the caller knows besides the owner records
  * @param isBehind false if the volume has all that was archived. It can then lack only the last
  *   minutes, however long ago they were.
  */
-export async function skipIssuedInos(d: SkipDeps, store: PartStore, snapshot: Snapshot | null,
+export async function skipIssuedInos(d: SkipDeps, store: PartStore, other: Issued | null,
   isBehind: boolean): Promise<void> {
   const { volume } = d;
-  const issued = issuedOf(store, snapshot);
+  const issued = issuedOf(store, other);
   if (issued === null || volume.skipInos === undefined) return;
 
   const now = d.clock.now();
