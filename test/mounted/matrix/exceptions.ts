@@ -182,6 +182,13 @@ const VIEW_EXCEPTIONS: readonly Exception[] = [
     manual: ['history.md', 'A file that had a conflict at that time gives EIO'],
   },
   {
+    routes: VIEWS,
+    site: 'tape',
+    aspects: /^(contents|holes)$/,
+    becomes: 'ENOMEDIUM',
+    manual: ['history.md', 'The view reads no file from tape'],
+  },
+  {
     routes: [USERS_VIEW],
     aspects: /^xattr (trusted|security)\./,
     becomes: NONE,

@@ -9,6 +9,7 @@ import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { timeText } from '../../../host/api/file.js';
 import { openFile } from '../../../host/api/open.js';
+import { errnoName } from '../../../host/observe/errors.js';
 import { SEEK, getxattr, listxattr, lseek } from '../../lib/syscalls.js';
 import { HIDDEN_XATTRS } from './kinds.js';
 
@@ -20,7 +21,11 @@ const SHOWN_BYTES_MAX = 100;
 export const bytesOf = (root: string, path: string): Buffer =>
   Buffer.from(`${root}/${path}`, 'latin1');
 
-const codeOf = (e: unknown): string => (e as NodeJS.ErrnoException).code ?? String(e);
+/** Node has no names for some errors. */
+function codeOf(e: unknown): string {
+  const { errno } = e as NodeJS.ErrnoException;
+  return errno === undefined ? String(e) : errnoName(-errno);
+}
 
 const digest = (bytes: string | Buffer): string =>
   createHash('sha256').update(bytes).digest('hex').slice(0, 16);

@@ -13,6 +13,8 @@ export type Role = 'older' | 'changed' | 'new';
 
 export interface Exception {
   routes: readonly string[];
+  /** The default is all sites. */
+  site?: string;
   /** Matches KIND/PATH, without the tree. The default is all files. */
   files?: RegExp;
   /** Excludes the files that had such an aspect. */

@@ -264,8 +264,8 @@ export const KINDS: readonly Kind[] = [
     change: 'echo second >thesis; rm deleted',
     works: `as 2001 scoutfs archive restore deleted; rm deleted
       as 2001 scoutfs archive restore --at $EARLIER thesis --to old; grep -x first old; rm old
-      as 2001 grep -x first $VIEW/$EARLIER/$TREE/$KIND/thesis
-      exits 2 as 2002 grep -x first $VIEW/$EARLIER/$TREE/$KIND/thesis`,
+      prints '^first$|No medium found' as 2001 cat $VIEW/$EARLIER/$TREE/$KIND/thesis
+      prints 'Permission denied' as 2002 cat $VIEW/$EARLIER/$TREE/$KIND/thesis`,
   },
   {
     name: 'purged-files',

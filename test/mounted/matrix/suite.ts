@@ -29,13 +29,14 @@ export function checkNone(t: Test, faults: readonly string[], title: string): vo
 function checkOutcome(t: Test, site: Site, outcome: Outcome): void {
   const { route, after, recovery, failures } = outcome;
   const title = after === null ? route : `${route}, after "${after}"`;
-  const { faults, used } = judge(outcome, EXCEPTIONS);
+  const exceptions = EXCEPTIONS.filter((each) => (each.site ?? site.name) === site.name);
+  const { faults, used } = judge(outcome, exceptions);
 
   for (const [kind, lines] of faults) checkNone(t, lines, `${title}: ${kind} is as it was`);
   for (const [what, output] of failures) t.fail(`${title}: ${what} succeeds`, { output });
   t.equal(faults.size + failures.length, 0, `${title}: all kinds of state are as they were`);
 
-  const stale = EXCEPTIONS.filter((each) => each.routes.includes(route) && !used.has(each));
+  const stale = exceptions.filter((each) => each.routes.includes(route) && !used.has(each));
   checkNone(t, stale.map(({ manual }) => manual[1]), `${title}: each exception occurs`);
   if (recovery === null) return;
 
