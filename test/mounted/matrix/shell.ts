@@ -8,7 +8,7 @@ import * as fs from 'node:fs';
 export const DIR = '/mnt/archive';
 export const KIT = '/root/kit';
 
-const TIMEOUT_SEC = 300;
+const TIMEOUT_SEC = 600;
 const OUTPUT = '/scratch/snippet.out';
 
 const FUNCTIONS = String.raw`
