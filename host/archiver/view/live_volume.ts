@@ -8,6 +8,7 @@
  *   - a cached answer or error is used for at most `CACHE_MS` after its question was asked
  *   - a volume of another archive counts as an unavailable one
  */
+import { PATH_BYTES } from '../../api/filesystem.js';
 import type { Clock } from '../../env/clock.js';
 import { Submounts } from '../../env/os/submounts.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -31,7 +32,7 @@ import type { Link, PosixStat, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import { onlyOwner } from './narrow.js';
 import type { Path } from './paths.js';
-import { namesOfPath, pathsAbove } from './paths.js';
+import { namesOfPath } from './paths.js';
 import type { OpenVolume } from './volume_visits.js';
 import { VolumeVisits } from './volume_visits.js';
 
@@ -44,8 +45,8 @@ export const NAMES_MAX = 100;
 const CACHE_MS = 1000;
 const CACHED_ANSWERS = 20_000;
 const LOOKUP_ATTEMPTS = 3;
-/** So many names of any length fit into the path of one lookup. */
-const STRIDE_NAMES = 16;
+/** Up to this depth, a path is resolved name by name, which caches the directories above it. */
+const SHALLOW_NAMES = 16;
 const SLASH = Buffer.from('/');
 
 /** An inode as the volume has it now. */
@@ -100,6 +101,19 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
 
 const joined = (names: readonly Buffer[]): Buffer =>
   Buffer.concat(names.flatMap((name) => [SLASH, name]).slice(1));
+
+/** Splits a path into as few relative paths as `Volume.lookUp` accepts. */
+function* piecesOf(path: Buffer): Generator<Buffer> {
+  let rest = path;
+  while (rest.length > PATH_BYTES) {
+    const end = rest.lastIndexOf(SLASH, PATH_BYTES);
+    if (end < 0) break;
+
+    yield rest.subarray(0, end);
+    rest = rest.subarray(end + 1);
+  }
+  yield rest;
+}
 
 const isCovered = ({ submounts }: OpenVolume, path: Path): boolean =>
   !submounts.isEmpty && submounts.covers(namesOfPath(path));
@@ -219,8 +233,9 @@ export class LiveVolume implements AsyncDisposable {
       const root = await this.inode(Number(ROOT_INO));
       if (path.parent === null) return root;
 
-      const reached = path.depth % STRIDE_NAMES === 0 ? await this.byStride(path) : null;
-      if (reached !== null) return reached;
+      const isFar = path.depth > SHALLOW_NAMES && !this.answers.has(`path ${path.parent.key}`);
+      const found = isFar ? await this.fromRoot(path) : undefined;
+      if (found !== undefined) return found;
 
       const dir = await this.at(path.parent);
       if (dir === null || typeOf(dir) !== 'directory') return null;
@@ -234,16 +249,19 @@ export class LiveVolume implements AsyncDisposable {
 
   /**
    * A deep path must take less than `CACHE_MS`, or each verdict would have to walk it again.
-   * @returns null if only single steps can tell
+   * @returns undefined if only single steps can tell
    */
-  private async byStride(path: Path): Promise<LiveState | null> {
-    const from = await this.at(pathsAbove(path, STRIDE_NAMES).at(-1) as Path);
-    if (from === null || typeOf(from) !== 'directory') return null;
+  private async fromRoot(path: Path): Promise<LiveState | null | undefined> {
+    if (await this.ask((opened) => Promise.resolve(isCovered(opened, path)))) return undefined;
 
-    const names = joined(namesOfPath(path, STRIDE_NAMES));
-    const ino = await this.ask(async (opened) => (isCovered(opened, path) ? null
-      : await opened.volume.lookUp?.(BigInt(from.ino), names).catch(() => null)));
-    return ino == null ? null : await this.inode(Number(ino));
+    let ino = ROOT_INO;
+    for (const piece of piecesOf(joined(namesOfPath(path)))) {
+      const next = await this.find(`piece ${ino} ${piece.toString('latin1')}`,
+        async ({ volume }) => await volume.lookUp?.(ino, piece));
+      if (next == null) return next;
+      ino = next;
+    }
+    return await this.inode(Number(ino)) ?? undefined;
   }
 
   /** All names of an inode share its cached state. The parameters are those of `lookUp`. */

@@ -24,15 +24,14 @@ export function pathBelow(parent: Path, name: Buffer): Path {
 }
 
 /** The paths of the directories above it, from its parent towards the root. */
-export function pathsAbove({ parent }: Path, max = Infinity): Path[] {
+export function pathsAbove({ parent }: Path): Path[] {
   const above: Path[] = [];
-  for (let path = parent; path !== null && above.length < max; path = path.parent) above.push(path);
+  for (let path = parent; path !== null; path = path.parent) above.push(path);
   return above;
 }
 
-/** @param count of the last names; all by default */
-export function namesOfPath(path: Path, count = path.depth): Buffer[] {
-  return [path, ...pathsAbove(path, count - 1)].map(({ name }) => name).reverse();
+export function namesOfPath(path: Path): Buffer[] {
+  return [path, ...pathsAbove(path)].slice(0, path.depth).map(({ name }) => name).reverse();
 }
 
 export function distinctPaths(paths: readonly Path[]): Path[] {

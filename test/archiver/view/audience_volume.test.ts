@@ -1,10 +1,12 @@
 /** A shared view is root's only while it cannot know the permissions, and holds no volume open. */
 import assert from 'node:assert/strict';
 import t from 'tap';
+import { PATH_BYTES } from '../../../host/api/filesystem.js';
 import { READ } from '../../../host/archiver/restore/user/rights.js';
 import { LiveVolume } from '../../../host/archiver/view/live_volume.js';
 import { Tree } from '../../../host/archiver/view/tree.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
+import { errnoError } from '../../../host/observe/errors.js';
 import { archive } from '../restore/site.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import { SimCluster } from '../sim_cluster.js';
@@ -97,43 +99,55 @@ void t.test('a verdict that takes too long ends, and leaves the file to its owne
 
 void t.test('a walk through a deep tree has linear cost', async (t) => {
   const DEPTH = 200;
+  // The deepest path needs two lookups.
+  const NAME = 'd'.repeat(30);
   const { s, files, view } = await start();
-  for (let depth = 1; depth <= DEPTH; depth++) files.mkdir('d/'.repeat(depth).slice(0, -1));
+  for (let depth = 1; depth <= DEPTH; depth++) files.mkdir(`${NAME}/`.repeat(depth).slice(0, -1));
   await archive(s);
   await s.clock.advance(EFFECT_MS);
   const items = (await s.clock.until(view.history.refresh().then(itemsOf)))
-    .filter(({ entries }) => entries[0]?.name.toString() === 'd');
+    .filter(({ entries }) => entries[0]?.name.toString() === NAME);
   t.equal(items.length, DEPTH);
+
+  // The volume is so slow that its answers expire many times during the walk.
+  let lookups = 0;
+  view.onOpen = (volume) => {
+    volume.lookUp = async (dir, path) => {
+      lookups++;
+      if (path.length > PATH_BYTES) throw errnoError('ENAMETOOLONG');
+      await s.clock.sleep(100);
+
+      const from = items.find((each) => lineOf(each).ino === Number(dir));
+      const whole = from === undefined ? String(path) : `${pathOf(from)}/${String(path)}`;
+      return s.mount.lookup(whole)?.ino ?? null;
+    };
+  };
+  await s.clock.advance(EFFECT_MS);
+  const modeOf = async (item: Item): Promise<number> =>
+    (await s.clock.until(view.audience.protection(item.tree, lineOf(item), OWNER))).mode;
 
   const lines = t.capture(Tree.prototype, 'line', Reflect.get(Tree.prototype, 'line'));
   const inodes = t.capture(LiveVolume.prototype, 'inode',
     Reflect.get(LiveVolume.prototype, 'inode'));
-  for (const item of items) {
-    const shown = await s.clock.until(view.audience.protection(item.tree, lineOf(item), OWNER));
-    assert.equal(shown.mode, lineOf(item).mode);
-  }
+  for (const item of items) assert.equal(await modeOf(item), lineOf(item).mode);
   t.ok(lines.calls.length < 5 * DEPTH, `${lines.calls.length} lines of the catalogue`);
   t.ok(inodes.calls.length < 5 * DEPTH, `${inodes.calls.length} inodes of the volume`);
+  t.ok(lookups < 1.5 * DEPTH, `${lookups} lookups`);
 
-  // Once its answers have expired, the volume is asked for the whole path again.
-  let lookups = 0;
-  view.onOpen = (volume) => {
-    volume.lookUp = (dir, path) => {
-      lookups++;
-      const from = items.find((each) => lineOf(each).ino === Number(dir));
-      const whole = from === undefined ? String(path) : `${pathOf(from)}/${String(path)}`;
-      return Promise.resolve(s.mount.lookup(whole)?.ino ?? null);
-    };
-  };
   const deepest = items.at(-1) as Item;
   files.rename(pathOf(deepest), 'moved');
   files.mkdir(pathOf(deepest));
   files.protect(pathOf(deepest), 0o700, null);
   await s.clock.advance(EFFECT_MS);
+  lookups = 0;
+  t.equal(await modeOf(deepest) & 0o777, 0o700, 'the directory that has its path now counts');
+  t.equal(lookups, 2);
 
-  const heir = await s.clock.until(view.audience.protection(deepest.tree, lineOf(deepest), OWNER));
-  t.equal(heir.mode & 0o777, 0o700, 'the directory that has its path now counts');
-  t.ok(lookups < DEPTH / 5, `${lookups} lookups`);
+  files.removeTree(pathOf(items[DEPTH / 2] as Item));
+  await s.clock.advance(EFFECT_MS);
+  lookups = 0;
+  t.equal(await modeOf(deepest), lineOf(deepest).mode, 'its path is gone');
+  t.equal(lookups, 1);
 });
 
 void t.test('a save by rename during a lookup does not hide the heir', async (t) => {
