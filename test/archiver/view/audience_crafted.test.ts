@@ -10,12 +10,15 @@ import { ViewSource } from '../../../host/archiver/view/source.js';
 import { silentLog } from '../../../host/observe/log.js';
 import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { Archive, file } from '../restore/archive.js';
-import { PRIVATE, PRIVATE_DIR, asBob, dir, newChain } from '../users/crafted_access.js';
+import { OWN, PRIVATE, PRIVATE_DIR, asBob, dir, newChain } from '../users/crafted_access.js';
 import { BOB } from '../users/in_process.js';
 import { itemsOf, kernelOpens, pathOf, restoreAllows } from './audience_oracle.js';
 
-/** The numbers of the parts in which Bob can open a path, by `restore` and in a view from a kit. */
-async function readableIn(a: Archive, path: string):
+/**
+ * The numbers of the parts in which Bob can open a path, by `restore` and in a view from a kit.
+ * @param restored the path that he gives to `restore`
+ */
+async function readableIn(a: Archive, path: string, restored: string[] = []):
 Promise<{ restore: number[]; view: number[] }> {
   const recovery = await a.open({});
   await using source = await ViewSource.open(recovery.policy,
@@ -23,7 +26,7 @@ Promise<{ restore: number[]; view: number[] }> {
   const audience = new Audience(source);
 
   await using ofBob = await a.open(asBob());
-  await ofBob.narrow({ paths: [[]], withTrees: true });
+  await ofBob.narrow({ paths: [restored.map((name) => Buffer.from(name))], withTrees: true });
 
   const parts = { restore: [] as number[], view: [] as number[] };
   for (const item of await itemsOf(source.history.listing)) {
@@ -77,4 +80,31 @@ void t.test('a chmod outlasts a roll-forward that deletes the inode of the dump'
 
   t.strictSame(await readableIn(a, 'd/f'), { restore: [], view: [] });
   t.strictSame(await readableIn(a, 'd/kept'), { restore: [1, 2, 3], view: [1, 2, 3] });
+});
+
+void t.test('a file that is moved before the first part of a rebuild is left to its owner',
+  async (t) => {
+    const a = new Archive(t);
+    a.part([dir(DIR), file(3, [[2, 'own']], 1, 0, [], { ...OWN, crtime: 7n }),
+      file(4, [[2, 'foreign']], 1, 100, [], { crtime: 8n })]);
+    a.part([dir(DIR), line(10, PRIVATE_DIR, [[1, 'hidden']]),
+      file(11, [[10, 'given away']], 1, 0, [], { ...PRIVATE, crtime: 7n }),
+      file(12, [[10, 'foreign']], 1, 100, [], { crtime: 8n })], newChain(2));
+
+    t.strictSame(await readableIn(a, 'd/own', ['d', 'own']), { restore: [1], view: [1] });
+    t.strictSame(await readableIn(a, 'd/foreign', ['d', 'foreign']), { restore: [], view: [] });
+  });
+
+void t.test('an inode number that a rebuild has reused grants nothing', async (t) => {
+  const a = new Archive(t);
+  const files = (open: number, closed: number, more = {}): string[] => [dir(DIR),
+    file(open, [[2, 'open']], 1, 0, [], { crtime: 7n }),
+    file(closed, [[2, 'closed']], 1, 0, [], { crtime: 7n, ...more })];
+  const other = (ino: number): string => file(ino, [[2, 'other']], 1, 0, [], { crtime: 8n });
+  a.part([...files(3, 4), other(5)]);
+  a.part([...files(4, 5, PRIVATE), other(3)], newChain(2));
+
+  t.strictSame(await readableIn(a, 'd/closed'), { restore: [], view: [] });
+  t.strictSame((await readableIn(a, 'd/open')).view, [2], 'it has the crtime of the closed file');
+  t.strictSame(await readableIn(a, 'd/other'), { restore: [1, 2], view: [1, 2] });
 });
