@@ -81,8 +81,11 @@ t.test('an unmounted volume is lost only if its devices were read', async (t) =>
 
   t.match(await finding('blank', 'blank2'),
     /^trouble: the volume is lost: .* on blank and blank2; .* scoutfs recover KIT \/mnt\/a;/);
-  t.match(await finding('blank', 'data'), /^trouble: .* on blank;/);
-  t.match(await finding('meta', 'blank'), /^trouble: .* on blank;/);
+
+  // A repair can often replace the super block from the other device.
+  for (const found of [await finding('blank', 'data'), await finding('meta', 'blank')]) {
+    t.match(found, /^trouble: a device is lost or corrupt: .* on blank; .* scoutfs recover KIT/);
+  }
 
   const notLost = [['meta', 'data'], ['absent', 'absent'], ['blank', 'absent'], ['.', 'data']];
   for (const [meta = '', data = ''] of notLost) {

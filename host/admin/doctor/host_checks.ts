@@ -161,8 +161,9 @@ function unmountedFinding({ lostVolumes = [] }: Facts, dir: string): Finding {
       `mount ${dir}, and check why it was not mounted`);
   }
 
+  const cause = lost.devices.length > 1 ? 'the volume is lost' : 'a device is lost or corrupt';
   return problem('lost', dir,
-    `the volume is lost: there is no scoutfs super block on ${lost.devices.join(' and ')}`,
+    `${cause}: there is no scoutfs super block on ${lost.devices.join(' and ')}`,
     `if /etc/fstab names the right devices, run scoutfs recover KIT ${shellWord(dir)}; ` +
     'without an archive, see repair.md of the manual');
 }
