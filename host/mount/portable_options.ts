@@ -19,8 +19,8 @@ const HOST_OPTIONS = new Set(['metadev_path', 'meta_reuse', 'quorum_slot_nr', 'c
 const PORTABLE_NAMES = new Set([...NUMBER_OPTIONS, ...TEXT_OPTIONS, ...FLAG_OPTIONS]
   .map(({ name }) => name).concat(...KERNEL_OPTIONS).filter((name) => !HOST_OPTIONS.has(name)));
 
-/** Every host has the loopback and wildcard addresses. */
-const PORTABLE_METRICS = /^(?:(?:127\.0\.0\.1|0\.0\.0\.0|\[::1?\]):)?\d+$/;
+/** Metrics need no authentication, and a wildcard address would open them to any new network. */
+const PORTABLE_METRICS = /^(?:(?:127\.0\.0\.1|\[::1\]):)?\d+$/;
 
 function isPortable(element: string): boolean {
   const { name, value } = splitElement(element);
