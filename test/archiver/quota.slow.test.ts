@@ -11,7 +11,7 @@ import { runAgent } from '../../host/archiver/agent/agent.js';
 import type { Effects } from '../../host/archiver/store/context.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { CHARGE_PREFIX } from '../../host/archiver/state/charge_names.js';
-import { chargeName, limitOf, ruleOf } from '../../host/archiver/quota/accounts.js';
+import { chargeName, limitOf, ruleOf } from '../../host/archiver/state/quota_accounts.js';
 import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { ROOT_INO, SQ_OP_INODE } from '../../host/core/format.js';

@@ -5,8 +5,8 @@
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import t from 'tap';
-import { chargeName } from '../../host/archiver/quota/accounts.js';
-import type { Account } from '../../host/archiver/quota/accounts.js';
+import { chargeName } from '../../host/archiver/state/quota_accounts.js';
+import type { Account } from '../../host/archiver/state/quota_accounts.js';
 import { SafetyRig, TIMEOUT_MS } from '../archiver/safety_rig.js';
 import type { Result } from '../lib/mounted.js';
 import { skipWithoutFuse } from '../lib/mounted.js';

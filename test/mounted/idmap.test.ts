@@ -6,7 +6,7 @@ import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { chargeName } from '../../host/archiver/quota/accounts.js';
+import { chargeName } from '../../host/archiver/state/quota_accounts.js';
 import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { Background } from '../lib/background.js';
 import { ClusterMounts } from '../lib/clustermounts.js';

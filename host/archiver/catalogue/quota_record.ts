@@ -8,6 +8,8 @@
  * Invariants
  *   - a part without `quota`, as earlier releases write it, has no record of the rules
  *   - each base repeats the rules, so the part that has them expires after those that name it
+ *   - the agent's copies of reached limits (`quota/exceeded.ts`) are left out: it derives them,
+ *     and any user could otherwise have all rules recorded again with each part
  *   - no line has them, so they reach neither the index nor a reader of files
  */
 import { hash } from 'node:crypto';
@@ -15,6 +17,7 @@ import type { QuotaRule } from '../../api/quota.js';
 import { isAcceptedRule, parseQuotaRule, quotaRuleText } from '../../api/quota.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import { limitOf } from '../state/quota_accounts.js';
 import { isFatal } from '../stop.js';
 import type { Volume } from '../volume/volume.js';
 import type { PartContents } from './part.js';
@@ -37,7 +40,8 @@ export async function ruleTexts(volume: Volume): Promise<string[]> {
     if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
     return [];
   });
-  return rules.filter(isAcceptedRule).map(textOf).sort();
+  return rules.filter((rule) => isAcceptedRule(rule) && limitOf(rule)?.isExceeded !== true)
+    .map(textOf).sort();
 }
 
 /** Corrupt rules must not stop the catalogue. @returns null if they cannot be recorded */

@@ -15,12 +15,12 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CHARGE_LOG_PREFIX, CHARGE_PREFIX } from '../state/charge_names.js';
+import { ACCOUNT_KINDS, chargeName } from '../state/quota_accounts.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { InodeSnapshot } from '../volume/inode_snapshot.js';
 import { isAutomatic, unwrittenBytes } from '../volume/unwritten.js';
 import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
-import { ACCOUNT_KINDS, chargeName } from './accounts.js';
 
 /**
  * Online and offline data count alike, so that release and staging change no xattr. Space from

@@ -6,9 +6,9 @@
  * with a higher priority. The copy compares the same total, so a stale one never denies wrongly.
  * Spec: quota.md 2.
  */
+import type { Limit } from '../state/quota_accounts.js';
+import { RESOURCES, accountKey, limitOf, readUsage, ruleOf } from '../state/quota_accounts.js';
 import type { Volume } from '../volume/volume.js';
-import type { Limit } from './accounts.js';
-import { RESOURCES, accountKey, limitOf, readUsage, ruleOf } from './accounts.js';
 
 function keyOf(limit: Limit): string {
   return `${accountKey(limit)} ${limit.resource} ${limit.max}`;

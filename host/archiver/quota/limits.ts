@@ -4,9 +4,9 @@
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
+import type { Account, Limit, Resource, Usage } from '../state/quota_accounts.js';
+import { ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, ruleOf } from '../state/quota_accounts.js';
 import type { MountedVolume } from '../volume/mounted_volume.js';
-import type { Account, Limit, Resource, Usage } from './accounts.js';
-import { ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, ruleOf } from './accounts.js';
 import type { Accounting } from './status.js';
 
 export const SORT_KEYS = [...RESOURCES, 'id'] as const;

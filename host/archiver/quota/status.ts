@@ -4,13 +4,13 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Policy } from '../policy/policy.js';
 import { earliest, readCursor, shareOf } from '../state/cursor.js';
+import { limitOf } from '../state/quota_accounts.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { liveAgents } from '../store/heartbeat.js';
 import type { Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
-import { limitOf } from './accounts.js';
 import { QUOTA_CURSOR } from './quota_pass.js';
 
 /** A shorter backlog is normal, and is charged within seconds. */

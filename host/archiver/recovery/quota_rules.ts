@@ -8,7 +8,6 @@
  *   - a rule that was set or removed in the volume since the fork stays so
  *   - all additions precede all deletions: a changed limit is never absent, and a repeated run
  *     does not take its own deletions for the administrator's
- *   - the agent's copies of reached limits (`quota/exceeded.ts`) are not compared or added
  */
 import type { QuotaRule } from '../../api/quota.js';
 import { parseQuotaRule, quotaRuleText } from '../../api/quota.js';
@@ -17,8 +16,8 @@ import { counted } from '../../util/text.js';
 import { decodeFormat, ownerRecords } from '../catalogue/owner_record.js';
 import { ruleTexts } from '../catalogue/quota_record.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { limitOf, ruleOf } from '../quota/accounts.js';
 import type { Recovery } from '../restore/recovery.js';
+import { limitOf, ruleOf } from '../state/quota_accounts.js';
 import type { Volume } from '../volume/volume.js';
 
 export interface RuleChanges {
@@ -26,9 +25,6 @@ export interface RuleChanges {
   remove: string[];
 }
 
-const isLimitCopy = (text: string): boolean => limitOf(parseQuotaRule(text))?.isExceeded === true;
-const withoutCopies = (texts: readonly string[]): Set<string> =>
-  new Set(texts.filter((text) => !isLimitCopy(text)));
 const withoutLimit = (text: string): string =>
   quotaRuleText({ ...parseQuotaRule(text), limit: 0n });
 
@@ -52,9 +48,9 @@ export async function compareRules(recovery: Recovery, volume: Volume, snapshot:
   if (unrecorded !== null) recovery.warn(unrecorded);
   if (snapshot.quotaRules === null) return { add: [], remove: [] };
 
-  const own = withoutCopies(await ruleTexts(volume));
-  const theirs = withoutCopies(snapshot.quotaRules);
-  const base = atFork === 'own' ? own : withoutCopies(atFork);
+  const own = new Set(await ruleTexts(volume));
+  const theirs = new Set(snapshot.quotaRules);
+  const base = atFork === 'own' ? own : new Set(atFork);
 
   const setHere = [...own].filter((text) => !base.has(text) && !theirs.has(text));
   const removedHere = [...base].filter((text) => !own.has(text));

@@ -1,5 +1,5 @@
 /**
- * The names of the xattrs that charge an inode to its quota accounts (`quota/accounts.ts`).
+ * The names of the xattrs that charge an inode to its quota accounts (`quota_accounts.ts`).
  */
 
 export const CHARGE_PREFIX = 'scoutfs.hide.totl.quota.';

@@ -2,7 +2,7 @@
  * `scoutfs quota set`, `remove` and `report`: limits for users, groups and projects.
  *
  * A limit is an ordinary quota rule on a total that the archive agent maintains
- * (archiver/quota/accounts.ts). Other rules are never changed. Each command warns if nothing
+ * (archiver/state/quota_accounts.ts). Other rules are never changed. Each command warns if nothing
  * maintains the totals, because a limit then has no effect.
  */
 import { effectsOf } from '../../admin/archive/effects.js';

@@ -6,7 +6,7 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { chargeName, readUsage } from '../../../host/archiver/quota/accounts.js';
+import { chargeName, readUsage } from '../../../host/archiver/state/quota_accounts.js';
 import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { openFile } from '../../../host/index.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';

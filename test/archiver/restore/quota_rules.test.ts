@@ -74,6 +74,10 @@ void t.test('a change of only the rules is archived once, and --at selects it', 
   await archive(s);
   t.equal(partKeys(s).length, parts + 1);
 
+  setRules(s.mount, limit(1, 20));
+  await archive(s);
+  t.equal(partKeys(s).length, parts + 1, 'a user who crosses a limit causes no new record');
+
   t.strictSame(rulesOf((await rebuildIn(s)).mount), [limit(1, 20)]);
   t.strictSame(rulesOf((await rebuildIn(s, { atMs })).mount), [limit(1, 10), RAW]);
 });

@@ -18,8 +18,8 @@
  */
 import type { QuotaRule } from '../../api/quota.js';
 import { quotaRuleText } from '../../api/quota.js';
-import { CHARGE_PREFIX } from '../state/charge_names.js';
 import type { Volume } from '../volume/volume.js';
+import { CHARGE_PREFIX } from './charge_names.js';
 
 export const ACCOUNT_KINDS = ['user', 'group', 'project'] as const;
 export type AccountKind = (typeof ACCOUNT_KINDS)[number];
@@ -41,7 +41,7 @@ export interface Account {
 export interface Limit extends Account {
   resource: Resource;
   max: bigint;
-  /** This is the agent's copy of a limit that has been reached; see `exceeded.ts`. */
+  /** This is the agent's copy of a limit that has been reached; see `quota/exceeded.ts`. */
   isExceeded: boolean;
 }
 
