@@ -29,13 +29,15 @@ const withoutLimit = (text: string): string =>
   quotaRuleText({ ...parseQuotaRule(text), limit: 0n });
 
 /** @returns null if the snapshot has the rules, or its volume could not have any */
-export function unrecordedRulesText({ store }: Recovery, { quotaRules }: Snapshot): string | null {
+export function unrecordedRulesText({ store }: Recovery, { quotaRules, chain }: Snapshot):
+string | null {
   const format = decodeFormat(ownerRecords(store)[0]?.format);
   if (quotaRules !== null || format?.version === 1) return null;
 
-  return 'the catalogue has no record of the quota rules, as with agents up to release 0.6.0: '
-    + "check 'scoutfs quota-list -p MOUNT' afterwards, and set missing limits again, as with "
-    + "'scoutfs quota set -p MOUNT --user USER --bytes SIZE'";
+  const cause = chain.gaps.length > 0 ? 'the quota rules may be in a missing catalogue part'
+    : 'the catalogue has no record of the quota rules, as with agents up to release 0.6.0';
+  return `${cause}: check 'scoutfs quota-list -p MOUNT' afterwards, and set missing limits again, `
+    + "as with 'scoutfs quota set -p MOUNT --user USER --bytes SIZE'";
 }
 
 /**
@@ -63,7 +65,7 @@ export async function compareRules(recovery: Recovery, volume: Volume, snapshot:
   for (const text of theirs) {
     if (own.has(text)) continue;
     if (!changedHere.has(withoutLimit(text))) add.push(text);
-    else recovery.err(`quota rule '${text}': not added, because this volume has changed that rule`);
+    else recovery.err(`quota rule '${text}': not added; the volume keeps its own setting`);
   }
   return { add, remove: [...own].filter((text) => base.has(text) && !theirs.has(text)) };
 }

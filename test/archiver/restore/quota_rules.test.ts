@@ -121,6 +121,22 @@ void t.test('no older or invalid record is taken for the current one', async (t)
   }
 });
 
+void t.test('the loss of the part with the rules is not blamed on an earlier release', async (t) => {
+  const s = await site(limit(1, 10));
+  setRules(s.mount, limit(1, 20));
+  await archive(s);
+  const recording = partKeys(s).at(-1) ?? '';
+  await put(s.mount, { later: 'text' });
+  await archive(s);
+  s.near.objects.delete(recording);
+
+  const lines: string[] = [];
+  const options = { allowGaps: true, err: (line: string) => lines.push(line) };
+  const { status } = await rebuildIn(s, options);
+  t.equal(status, 1);
+  t.match(lines.join(), /quota rules may be in a missing catalogue part.*scoutfs quota set/);
+});
+
 void t.test('a killed rebuild continues, and keeps a rule of the new volume', async (t) => {
   const s = await site(limit(1, 10), limit(1, 11), limit(2, 10));
 
