@@ -63,6 +63,9 @@ t.test('an ordinary mount names each refusal, and its advice works', { skip }, a
 
     exits 1 scoutfs archive adopt --roll-forward -p $DIR $KIT
     says 'film/reel: .*quota; raise'; says 'run the command again'
+    exits 1 scoutfs archive takeover -p $DIR; says 'run the command again'
+    exits 1 scoutfs archive adopt --roll-forward --json -p $DIR $KIT; says '"rolled_forward"'
+    exits 1 scoutfs archive adopt -p $DIR $KIT; says unfinished
     sed -n 's/^\(.*: \)\?\([^ ]*\): it is immutable.*/\2/p' out | (cd $DIR; xargs chattr -i)
     scoutfs quota set -p $DIR --project 42 --files 100
 

@@ -5,7 +5,7 @@
  * Invariant: `adopt` stops after a refusal as after an interruption. A published tree would make
  * the next roll-forward a late one, which repeats no deletion or rename.
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import { reasonOf } from './report.js';
 
@@ -13,6 +13,8 @@ const REASONS: Partial<Record<string, string>> = {
   EPERM: "it is immutable; clear the flag with 'chattr -i'",
   EDQUOT: 'its project, group or user is at a quota; raise that limit',
 };
+
+export class RefusedError extends ScoutfsError {}
 
 export class Refusals {
   private count = 0;
@@ -27,7 +29,8 @@ export class Refusals {
   throwIfAny(): void {
     if (this.count === 0) return;
 
-    throw errnoError('EPERM', `the mount has refused ${counted(this.count, 'change')}: do what the `
-      + 'lines above say, and run the command again');
+    const message = `the mount has refused ${counted(this.count, 'change')}, so the roll-forward is `
+      + 'unfinished: do what the lines above say, and run the command again';
+    throw new RefusedError('EPERM', 'EPERM', { message });
   }
 }
