@@ -29,8 +29,8 @@ export class Refusals {
   throwIfAny(): void {
     if (this.count === 0) return;
 
-    const message = `the mount has refused ${counted(this.count, 'change')}, so the roll-forward is `
-      + 'unfinished: do what the lines above say, and run the command again';
+    const message = `the mount has refused ${counted(this.count, 'change')}, so the roll-forward `
+      + 'is unfinished: do what the lines above say, and run the command again';
     throw new RefusedError('EPERM', 'EPERM', { message });
   }
 }
