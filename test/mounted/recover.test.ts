@@ -32,16 +32,21 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     recover 0 --drill $KIT; has_note 21 out; omits 'a/[0-9]'
     echo uncatalogued >$DIR/a/last; scoutfs umount $DIR
     cp -a /backup saved; cp --sparse=always /scratch/{meta,data} .
-    is_lossless() {
-      recover 3 $KIT "${'$'}{@:2}" $DIR; has_note $1 out; has_note $1 $CONFIG/recovery-*.txt
-      scoutfs umount $DIR; rm $CONFIG/recovery-*.txt
+    undo() {
+      scoutfs umount $DIR; rm $CONFIG/recovery-*.txt /var/lib/scoutfs/dumps/*.dump
       rm -r /backup/near; cp -a saved/near /backup; blank newmeta newdata
       for d in meta data; do cp --sparse=always $d /scratch/$d; done
     }
+    is_lossless() {
+      recover 3 $KIT "${'$'}{@:2}" $DIR; has_note $1 out; has_note $1 $CONFIG/recovery-*.txt; undo
+    }
     is_lossless 21 $NEW
     is_lossless 21 $NEW --no-dump
-    is_lossless 21 --meta /dev/newmeta --data /dev/data
     is_lossless 22 --meta /dev/meta --data /dev/newdata
+
+    # These files stay, and nothing shows whether they have their own data.
+    recover 4 $KIT --meta /dev/newmeta --data /dev/data $DIR; says "may hold another file's data"
+    reports '^loss: a/3: its blocks may have been reused'; omits 'gives up the data of 21'; undo
 
     # The gateway's flag keeps this file without a copy, although its rule makes one.
     scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR
@@ -50,7 +55,15 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     scoutfs archive run --once -p $DIR; dump
     recover 4 --drill $KIT; says '^loss: scoutfs archive ls .xe9: '; omits 'a/[0-9]| -p '
     scoutfs umount $DIR
-    recover 0 -n $KIT $NEW $DIR; says 'of 1 file without a copy'; says ' scoutfs archive ls .xe9$'`);
+    recover 0 -n $KIT $NEW $DIR; says 'of 1 file without a copy'; says ' scoutfs archive ls .xe9$'
+
+    # The rules of a replaced kit exempt no file, even if it has no revision that shows its age.
+    scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR
+    scoutfs archive policy -p $DIR | sed 's/copies: \[\]/copies: [near], after: 1d/' >later
+    scoutfs archive policy --confirm -p $DIR later; scoutfs archive run --once -p $DIR
+    scoutfs umount $DIR; sed '/^revision:/d; s/^sha256:.*/sha256: edited/' $KIT >unrevised
+    recover 0 -n unrevised $NEW $DIR; says 'files without a copy'; omits 'makes no copies'
+    recover 0 -n $KIT --meta /dev/meta --data /dev/newdata $DIR; omits 'makes no copies'`);
 });
 
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {

@@ -51,16 +51,26 @@ function repairLossesOf({ repair, carried }: Survey): Loss[] {
   return [repair, carried].flatMap((each) => (each === null ? [] : realLosses(each)));
 }
 
-/** @returns null unless the recovery gives up files whose rule makes no copies */
-export function expectedExempt({ kit }: Request, found: Survey): string | null {
+/** Whether the files of a dump get their blocks on the surviving data device. */
+const keepsDumpedData = ({ route }: Journal): boolean =>
+  route.volume === 'load' && route.situation === 'metadata_lost';
+
+function unwantedLossesOf({ kit }: Request, found: Survey): Loss[] {
   const losses = repairLossesOf(found);
+  return found.archive.isPolicyInForce ? withoutExempt(kit, losses) : losses;
+}
+
+/** @returns null unless the recovery gives up files whose rule makes no copies */
+export function expectedExempt(s: Request, found: Survey): string | null {
+  if (keepsDumpedData(found.journal)) return null;
+
   const count = overwrittenBy(found.journal.route).includes('meta') ? found.archive.exemptCount
-    : losses.length - withoutExempt(kit, losses).length;
+    : repairLossesOf(found).length - unwantedLossesOf(s, found).length;
   return count === 0 ? null : exemptNote(count);
 }
 
 /** What the plan knows to be lost. The report has all files. */
-export function expectedLosses({ kit }: Request, found: Survey): string[] {
+export function expectedLosses(s: Request, found: Survey): string[] {
   const { journal, archive, carried, dump } = found;
   const { route: { situation }, head, at, answers } = journal;
   const time = utcText(head.timeMs);
@@ -81,6 +91,10 @@ export function expectedLosses({ kit }: Request, found: Survey): string[] {
     lines.push(...listed(`The latest contents of ${counted(count, 'file')} without a copy:`, count,
       examples.map(escapePath)));
   }
+  if (keepsDumpedData(journal) && archive.exemptCount > 0) {
+    lines.push(`Possibly the data of ${counted(archive.exemptCount, 'file')} whose rule makes no `
+      + "copies. Those in the dump stay, and may hold another file's data.");
+  }
 
   const needsRules = ['both_lost', 'metadata_lost'].includes(situation) ||
     (situation === 'behind' && answers.rollback !== 'keep-state');
@@ -89,7 +103,7 @@ export function expectedLosses({ kit }: Request, found: Survey): string[] {
     lines.push(`${what} quota rules, because ${archive.unrecordedRules}.`);
   }
 
-  const losses = withoutExempt(kit, repairLossesOf(found));
+  const losses = unwantedLossesOf(s, found);
   lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
 

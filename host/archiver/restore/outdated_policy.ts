@@ -9,7 +9,7 @@ import type { OwnerRecord } from '../catalogue/owner_record.js';
 import { currentRecords } from '../catalogue/owner_record.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Policy } from '../policy/policy.js';
-import { newestStamp, stampOf, targetsDigestOf } from '../policy/revision.js';
+import { digestOf, newestStamp, stampOf, targetsDigestOf } from '../policy/revision.js';
 
 export interface Outdated {
   /** With the remedy. */
@@ -47,4 +47,17 @@ export function findOutdated(store: PartStore, policy: Policy, revision: number)
   const finding = mayHideFiles ? 'which has other targets' : 'but no additional target';
   return { mayHideFiles, message: `the policy is outdated: it has revision ${revision}, and the `
     + `archive has revision ${seen.revision}, ${finding}; ${REMEDY}` };
+}
+
+/**
+ * Whether the owner has last recorded this policy. A kit without a revision is never found to be
+ * outdated, so this needs evidence. A kit keeps its revision if a target's location is edited.
+ */
+export function isInForce(store: PartStore, policy: Policy, revision: number): boolean {
+  const records = currentRecords(store);
+  const newest = newestStamp(records).revision;
+  if (revision > 0 && revision === newest) return true;
+
+  const digest = digestOf(policy);
+  return records.some((each) => each.revision === newest && each.policyDigest === digest);
 }
