@@ -11,7 +11,7 @@ import { chooseRoute } from '../../host/admin/recover/decision.js';
 import { runDrillChecks } from '../../host/admin/recover/drill_checks.js';
 import type { FileJournal } from '../../host/admin/recover/file_steps.js';
 import { orRefuse } from '../../host/admin/recover/survey.js';
-import { Context, purge, verifyDumps } from '../../host/archiver.js';
+import { Context, purge, readTenure, verifyDumps } from '../../host/archiver.js';
 import { DAY_MS, HOUR_MS } from '../../host/archiver/tuning.js';
 import { nightly } from '../lib/mounted.js';
 import { memoryScratch } from './catalogue/oracle.js';
@@ -34,6 +34,8 @@ interface Drilled {
   status: number | string;
   text: string;
   requests: number;
+  /** Whether its volume is marked as one that never writes to a target. */
+  isTrial: boolean;
 }
 
 interface Options {
@@ -74,6 +76,7 @@ async function drill(before: World, after = before, o: Options = {}): Promise<Dr
   const report = new LossReport(null, { err: (line) => printed.push(line) });
   const writes: string[] = [];
   let requests = 0;
+  let isTrial = false;
 
   const { status, lines } = await runProcess(world, 'recover --drill', async (given) => {
     const effects: Effects = { ...given, openTarget(spec) {
@@ -110,12 +113,14 @@ async function drill(before: World, after = before, o: Options = {}): Promise<Dr
       isInterrupted: () => false,
     }, perTarget);
 
+    isTrial = (await readTenure(effects.volume))?.isDrill === true;
     if (report.hasFailures) return 1;
     return report.hasLosses ? 4 : 0;
   });
 
   assert.deepEqual(writes, [], 'a drill writes to no target');
-  return { status, requests, text: [...lines, ...printed, ...report.notes].join('\n') };
+  return { status, requests, isTrial,
+    text: [...lines, ...printed, ...report.notes].join('\n') };
 }
 
 async function changed(from: World, change: (world: World) => unknown, waitMs = 0): Promise<World> {
@@ -234,6 +239,14 @@ for (const { name, hasDump, points } of ROUTES) {
     }
   });
 }
+
+void t.test('a drill neither claims the archive, nor leaves a volume that could', async (t) => {
+  t.match(await drill(start), { status: 0, isTrial: true });
+
+  const { text } = await drill(start, start, { hasDump: true });
+  t.match(text, /Rolled forward/);
+  t.notMatch(text, /Adopted the archive|owns its archive/);
+});
 
 async function withDump(day: number, contents = 'dump'): Promise<World> {
   const world = start.next();

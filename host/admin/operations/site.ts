@@ -23,7 +23,7 @@ export interface Site {
   report: LossReport;
   /** What the administrator should know or do afterwards. */
   notes: string[];
-  /** Its report is only printed, so it does not list every change since the dump. */
+  /** Its volume is temporary. Its report is only printed, and omits the changes since the dump. */
   isDrill?: true;
   /** Opens the volume for the time of `use`. */
   withHost<T>(output: Output, use: (host: ArchiveHost) => Promise<T>): Promise<T>;
