@@ -66,6 +66,11 @@ export class LossReport {
     if (kind !== 'note') this.print(kind === 'detail' ? printable(text) : line);
   }
 
+  /** Call it after the last step that counts them. */
+  noteExempt(): void {
+    if (this.exempt.size > 0) this.add('note', exemptNote(this.exempt.size));
+  }
+
   /** For a report that is only printed, when its recovery starts again. */
   clear(): void {
     this.remembered.clear();

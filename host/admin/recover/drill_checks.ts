@@ -114,6 +114,7 @@ async function recoverFiles(run: DrillRun, listing: Listing): Promise<DrillVolum
     await step.run();
   }
   await verifyTree(site, journal.head.id);
+  run.report.noteExempt();
   return volume;
 }
 
