@@ -132,6 +132,10 @@ export async function continueRecovery(world: World): Promise<Outcome & { report
   for (const line of stored.report) report.add(...splitKind(line));
 
   const outcome = await runProcess(world, 'recover: file steps', async (effects) => {
+    // A kill frees the unnamed files, so calls in progress fail. A dead process reports nothing.
+    const add = report.add.bind(report);
+    report.add = (kind, text) => { if (!effects.volume.isKilled) add(kind, text); };
+
     const archive = await examine(world, effects, journal.at?.ms);
     checkStillUnused(journal, archive);
     journal.answers.lostTargets = [...new Set([...journal.answers.lostTargets,
