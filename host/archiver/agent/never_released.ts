@@ -6,33 +6,54 @@
  * Invariants
  *   - it requests only what fits into the free space below `release.high`, beside the pins. The
  *     other files stay unchanged, so no cursor returns to them before the next rescan.
- *   - a file whose stage has failed is not requested again
+ *   - a file that is marked as failed is left to the hourly retry
+ *   - a request keeps the file's ctime. Where no batch call can do that, the request is only in
+ *     memory, and the next rescan repeats one that is lost.
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { countUsage } from '../quota/user_counts.js';
 import { usageUids } from '../quota/user_usage.js';
-import { addRequest } from '../state/stage_requests.js';
+import { QUEUED } from '../state/record.js';
+import { readRescan } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { STAGE_FAILED, STAGE_REQUESTED } from '../volume/gateway.js';
+import { STAGE_REQUESTED } from '../volume/gateway.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import { spareBytesOf } from './request_room.js';
 import type { Requests } from './requests.js';
+
+async function stagesByRule(ctx: Context): Promise<boolean> {
+  const rescan = await readRescan(ctx);
+  return rescan === null || rescan.stagesByRule === true;
+}
 
 export class NeverReleased {
   /** What further requests may take. It is measured again only while no request is pending. */
   private room: Promise<{ bytes: number }> | null = null;
   private measuredMs = 0;
   private hasWarned = false;
+  private isEnabled = false;
+  private readonly batch: InodeBatch;
 
-  constructor(private readonly ctx: Context, private readonly requests: Requests) {}
+  constructor(private readonly ctx: Context, private readonly requests: Requests) {
+    this.batch = new InodeBatch(ctx);
+  }
 
   /** It is safe to repeat (`InodeBatch`). */
-  async note(file: Inode, { flags, placement, record, stat }: FileView): Promise<void> {
+  async note(file: Inode, view: FileView): Promise<void> {
     const { ctx, requests } = this;
+    const { failure, flags, ino, names, placement, record, stat } = view;
     const bytes = stat.offlineBlocks * BLOCK_BYTES;
     if (placement.release || placement.copies.length === 0 || bytes === 0 || record === null ||
-      (flags & (STAGE_REQUESTED | STAGE_FAILED)) !== 0n) return;
+      failure !== null) return;
+
+    const isRequested = (flags & STAGE_REQUESTED) !== 0n || names.includes(QUEUED);
+    if (isRequested || requests.isWanted(ino)) return;
+
+    this.isEnabled ||= await stagesByRule(ctx);
+    if (!this.isEnabled) return;
 
     const room = await this.currentRoom();
     if (bytes > room.bytes) {
@@ -45,11 +66,10 @@ export class NeverReleased {
     }
 
     room.bytes -= bytes;
-    await addRequest(file, 0, ctx.now()).catch((e: unknown) => {
-      room.bytes += bytes;
-      throw e;
-    });
-    await requests.note(file, STAGE_REQUESTED);
+    const value = encodeJson({ since: ctx.now(), rule: true });
+    await this.batch.record({ ino, dataVersion: stat.dataVersion, keepCtime: true,
+      set: [{ name: QUEUED, value, create: true }] });
+    await requests.noteByRule(file);
   }
 
   private currentRoom(): Promise<{ bytes: number }> {

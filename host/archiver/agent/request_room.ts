@@ -34,6 +34,8 @@ export interface Requested extends Origin {
   /** When it is wholly online. */
   totalBytes: number;
   isPinned: boolean;
+  /** Only `release: never` requests it. */
+  isByRule?: boolean;
   /** A file that is `delayed` waits for something other than room, such as a target. */
   state: 'ready' | 'staging' | 'delayed';
 }
@@ -63,6 +65,9 @@ export function spareBytesOf({ high, totalBytes }: Device): number {
  */
 export function keptFreeFor(file: Requested, restBytes: number, device: Device): number {
   const spareBytes = spareBytesOf(device);
+
+  // No release could free the spare space again.
+  if (file.isByRule === true) return spareBytes;
 
   // Pins have limits of their own, and such a large file would wait indefinitely.
   if (file.isPinned || file.totalBytes > device.totalBytes - spareBytes) return 0;

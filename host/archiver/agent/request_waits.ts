@@ -98,7 +98,7 @@ export class RequestWaits {
       const { ino, offlineBytes } = file;
       const isWithin = (bytes: number): boolean =>
         takenBytes === 0 || takenBytes + offlineBytes <= bytes;
-      const isStarved = starvedBytes > 0 && isWithin(starvedBytes);
+      const isStarved = starvedBytes > 0 && isWithin(starvedBytes) && file.isByRule !== true;
       const keptFreeBytes = isStarved ? 0 : keptFreeFor(file, restBytes, before);
 
       if (file.totalBytes > device.totalBytes || offlineBytes === 0) {

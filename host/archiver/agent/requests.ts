@@ -1,6 +1,7 @@
 /**
  * Batch stage requests: the gateway's RestoreObject and `stage --no-wait`. Both set bit 1 of the
- * gateway's flags, which creates no waiter; a cursor without delay finds it.
+ * gateway's flags, which creates no waiter; a cursor without delay finds it. The requests of
+ * `release: never` (`never_released.ts`) set no flag, and keep the file's ctime.
  *
  * Invariants
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
@@ -17,15 +18,15 @@ import { ALL_SHARES, Cursor, endOf, readCursor, shareOf } from '../state/cursor.
 import { readPins, unexpired } from '../state/file_pins.js';
 import { STATE } from '../state/keys.js';
 import { QUEUED } from '../state/record.js';
-import { isRequested, latestRequest, markUnread, readUnread, removeRequests }
+import { isRequested, latestRequest, markUnread, readUnread, removeRequests, ruleRequestOf }
   from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { markFailed } from '../store/inspect.js';
+import { inspect, markFailed } from '../store/inspect.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { InodeBatch, withOpen } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
@@ -55,6 +56,7 @@ interface Entry {
 }
 
 type Facts = Omit<Requested, 'state'>;
+type Failed = Exclude<StageResult, { outcome: 'done' }>;
 
 const isDataFull = (result: StageResult | undefined): boolean =>
   result?.outcome === 'retry' && result.cause === 'data full';
@@ -72,7 +74,7 @@ export class Requests {
   private searched = { shares: '', atMs: -Infinity };
   private cancelled = 'null';
   private isShortOfRoom = false;
-  private readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
+  readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
   private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService,
@@ -109,6 +111,11 @@ export class Requests {
       await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
     }
     this.enqueue(file.ino, await this.factsOf(file));
+  }
+
+  /** Queues a file for `release: never`, whether or not it has the xattr `queued`. */
+  async noteByRule(file: Inode): Promise<void> {
+    this.enqueue(file.ino, { ...await this.factsOf(file), isByRule: true });
   }
 
   /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
@@ -196,7 +203,8 @@ export class Requests {
   private async factsOf(file: Inode): Promise<Facts> {
     const { ctx, queue } = this;
     const { offlineBlocks, onlineBlocks } = await file.stat();
-    const { uid, since } = await latestRequest(file);
+    const byRule = await ruleRequestOf(file);
+    const { uid, since } = byRule ?? await latestRequest(file);
     const pins = unexpired(await readPins(file, await file.hiddenXattrNames()), ctx.now());
 
     // A pin renews a request that was waiting already.
@@ -205,7 +213,13 @@ export class Requests {
       ino: file.ino, uid, sinceMs: Math.max(requestedMs, ...pins.map((pin) => pin.since)),
       isPinned: pins.length > 0, offlineBytes: offlineBlocks * BLOCK_BYTES,
       totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES,
+      isByRule: await this.isByRule(file),
     };
+  }
+
+  private async isByRule(file: Inode): Promise<boolean> {
+    return this.queue.get(file.ino)?.facts?.isByRule === true ? !await isRequested(file)
+      : await ruleRequestOf(file) !== null;
   }
 
   /** An agent reads one batch per call, so that a long queue does not delay its first files. */
@@ -226,13 +240,24 @@ export class Requests {
 
   private async refresh(inodes: InodeBatch, ino: bigint): Promise<void> {
     // Staging meets the same error and reports it.
-    const facts = await inodes.use(ino, (file) => this.factsOf(file)).catch(() => null);
+    const facts = await inodes.use(ino, async (file) =>
+      (await this.hasLostRule(file) ? 'obsolete' : this.factsOf(file))).catch(() => null);
     const entry = this.queue.get(ino);
     if (entry === undefined) return;
+
+    if (facts === 'obsolete') {
+      await withOpen(this.ctx.volume, ino, (file) => this.removeRuleMark(file));
+      this.queue.delete(ino);
+      return;
+    }
 
     entry.facts = facts ?? entry.facts ??
       { ino, uid: 0, sinceMs: this.ctx.now(), isPinned: false, offlineBytes: 0, totalBytes: 0 };
     entry.user = entry.facts.uid;
+  }
+
+  private async hasLostRule(file: Inode): Promise<boolean> {
+    return await this.isByRule(file) && (await inspect(this.ctx, file))?.placement.release === true;
   }
 
   /** A batch has the files of several users, so that they are read from tape in one order. */
@@ -284,6 +309,7 @@ export class Requests {
     }
     // The search also lacks the requests that are not committed yet.
     await forEachLimit([...absent], inodes.parallel, async (ino) => {
+      if (queue.get(ino)?.facts?.isByRule === true) return;
       if (await inodes.use(ino, isRequested).catch(() => true) !== true) queue.delete(ino);
     });
   }
@@ -340,11 +366,36 @@ export class Requests {
   private async endUnserved(file: Inode, result: StageResult): Promise<void> {
     if (result.outcome !== 'done') {
       await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
-      await markFailed(this.ctx, file.ino, 'stage', errnoError('EIO', result.reason),
-        { isLost: result.outcome === 'lost' });
+      await this.markUnserved(file, result);
     }
     await removeRequests(file);
     await file.removeXattr(QUEUED);
+  }
+
+  /** @returns false if it has to be repeated */
+  private async endByRule(file: Inode, result: StageResult): Promise<boolean> {
+    if (result.outcome !== 'done' && (await file.stat()).offlineBlocks > 0) {
+      await this.markUnserved(file, result);
+    }
+    return await this.removeRuleMark(file);
+  }
+
+  /** @returns false if the batch call has refused */
+  private async removeRuleMark(file: Inode): Promise<boolean> {
+    const { batch } = this.ctx.volume;
+    if (await ruleRequestOf(file) === null) return true;
+
+    // An agent on another mount has set it.
+    if (batch === null) return await file.removeXattr(QUEUED);
+
+    const [{ ino }, { dataVersion }] = [file, await file.stat()];
+    const [isDone] = await batch.record([{ ino, dataVersion, remove: [QUEUED], keepCtime: true }]);
+    return isDone === true;
+  }
+
+  private markUnserved({ ino }: Inode, { outcome, reason }: Failed): Promise<void> {
+    return markFailed(this.ctx, ino, 'stage', errnoError('EIO', reason),
+      { isLost: outcome === 'lost' });
   }
 
   private async finish(ino: bigint, result: StageResult): Promise<void> {
@@ -360,7 +411,9 @@ export class Requests {
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
 
     await using file = await ctx.volume.open(ino);
-    if (file !== null) {
+    if (file !== null && await this.isByRule(file)) {
+      if (!await this.endByRule(file, result)) return;
+    } else if (file !== null) {
       if ((await file.stat()).offlineBlocks === 0) await this.endServed(file);
       else if (result.outcome === 'done' && await isRequested(file)) return;
       else await this.endUnserved(file, result);

@@ -36,8 +36,8 @@ export class RescanSchedule {
     }
     await ctx.checkPolicy();
     const endSeq = (await readCursor(state, 'copy')).reduce(later).seq;
-    const next: Rescan =
-      { policy: ctx.policyId, placement, started: ctx.now(), endSeq, periodic: last !== null };
+    const next: Rescan = { policy: ctx.policyId, placement, started: ctx.now(), endSeq,
+      periodic: last !== null, stagesByRule: last === null || last.stagesByRule };
     await state.set(STATE.rescan, next);
     return next;
   }

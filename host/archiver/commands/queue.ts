@@ -16,7 +16,7 @@ import type { Workers } from '../agent/workers.js';
 import { isBusy } from '../state/busy.js';
 import { QUEUED } from '../state/record.js';
 import type { StageRequest } from '../state/stage_requests.js';
-import { requestName, requestsOf } from '../state/stage_requests.js';
+import { requestName, requestsOf, ruleRequestOf } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import { Caller } from '../store/caller.js';
 import type { Context } from '../store/context.js';
@@ -37,7 +37,10 @@ export function requestedFiles({ volume }: Context, uid: number | null): AsyncIt
 
 /** An agent removes the requests of a batch only when all its files are done. */
 async function unserved(file: Inode): Promise<StageRequest[]> {
-  return (await file.stat()).offlineBlocks === 0 ? [] : requestsOf(file);
+  if ((await file.stat()).offlineBlocks === 0) return [];
+
+  const byRule = await ruleRequestOf(file);
+  return byRule === null ? requestsOf(file) : [byRule];
 }
 
 async function findRequests(ctx: Context, { limit, scope, uid }: QueueQuery):

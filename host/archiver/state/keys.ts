@@ -83,8 +83,10 @@ export const STATE = {
   }),
   rescan: stateKey('arc.rescan', {
     decode: advisory(object({ policy: textOf, placement: advisory(nullable(textOf)),
-      started: countOf, endSeq: u64Of, periodic: advisory(booleanOf) })),
-    meaning: 'the latest rescan, which applies the rules again to all files up to `endSeq`',
+      started: countOf, endSeq: u64Of, periodic: advisory(booleanOf),
+      stagesByRule: advisory(booleanOf) })),
+    meaning: 'the latest rescan, which applies the rules again to all files up to `endSeq`. '
+      + 'Without `stagesByRule`, agents do not stage the files of `release: never`',
     ifLost: rewritten('a rescan starts'),
   }),
   gaps: stateKey('arc.gaps', {

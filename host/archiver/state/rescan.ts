@@ -1,7 +1,7 @@
 /**
  * The latest rescan, which applies the rules again to all files up to a seq.
  *
- *   state: arc.rescan   {policy, placement, started, endSeq, periodic}
+ *   state: arc.rescan   {policy, placement, started, endSeq, periodic, stagesByRule}
  *
  * It stays valid under every policy with the same placement id. Agents of earlier releases know
  * only `policy`, and replace it after any change of the policy; the others then follow them.
@@ -20,6 +20,11 @@ export interface Rescan {
   endSeq: bigint;
   /** No change of the policy waits for it. */
   periodic: boolean;
+  /**
+   * Offline files under `release: never` are staged. Absent if an earlier release has applied the
+   * present rules, so that an upgrade alone starts no download.
+   */
+  stagesByRule?: boolean | undefined;
 }
 
 /** Changes with the rules and the targets, apart from their delays, limits and schedules. */

@@ -1,6 +1,7 @@
 /**
  * Which users have requested the stage of a file: one searchable xattr `arc.request.UID` each,
- * beside the gateway's flag. A flag without such an xattr counts as root's request.
+ * beside the gateway's flag. A flag without such an xattr counts as root's request. The agent's
+ * own request for `release: never` has no flag, only `rule` in the xattr `queued`.
  *
  * Invariants
  *   - the xattrs count only while the flag is set: agents of earlier releases leave them behind
@@ -46,6 +47,13 @@ export async function isRequested(file: Inode): Promise<boolean> {
   return (await readFlags(file) & STAGE_REQUESTED) !== 0n;
 }
 
+/** @returns null unless `release: never` alone requests the file */
+export async function ruleRequestOf(file: Inode): Promise<StageRequest | null> {
+  const { rule, since } = await fieldsOf(file, QUEUED);
+  if (rule !== true || await isRequested(file)) return null;
+  return { uid: 0, since: typeof since === 'number' ? since : null };
+}
+
 function uidsIn(names: readonly string[]): number[] {
   return names.filter((name) => name.startsWith(REQUEST))
     .map((name) => Number(name.slice(REQUEST.length))).filter(Number.isSafeInteger);
@@ -55,12 +63,16 @@ async function storedUids(file: Inode): Promise<number[]> {
   return uidsIn(await file.hiddenXattrNames());
 }
 
-async function sinceOf(file: Inode, name: string): Promise<number | null> {
-  const fields = await getJson(file, name).catch((e: unknown) => {
+async function fieldsOf(file: Inode, name: string): Promise<Record<string, unknown>> {
+  return await getJson(file, name).catch((e: unknown) => {
     if (isFatal(e)) throw e;
     return null;
-  });
-  return typeof fields?.['since'] === 'number' ? fields['since'] : null;
+  }) ?? {};
+}
+
+async function sinceOf(file: Inode, name: string): Promise<number | null> {
+  const { since } = await fieldsOf(file, name);
+  return typeof since === 'number' ? since : null;
 }
 
 /** The pending requests for a file. */

@@ -60,7 +60,7 @@ export const ON_FILE = {
     ifLost: gone('the removal moves the file in the meta index, so agents come to it again'),
   }),
   queued: family('srch.arc.queued', 'archiver/state/stage_requests.ts', {
-    meaning: 'a stage request is pending',
+    meaning: 'a stage request is pending; with `"rule":true`, that of `release: never`',
     ifLost: gone('`status` does not count the request'),
   }),
   request: family('srch.arc.request.UID', 'archiver/state/stage_requests.ts', {

@@ -9,7 +9,9 @@ import { catalogueNow } from '../../../host/archiver/copy/catalogue_now.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
-import { HOUR_MS } from '../../../host/archiver/tuning.js';
+import { STATE } from '../../../host/archiver/state/keys.js';
+import { placementIdOf } from '../../../host/archiver/state/rescan.js';
+import { HOUR_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
@@ -199,15 +201,95 @@ void t.test('a smaller data device is not filled, and nothing is read twice', as
   }
 });
 
-void t.test('a new rule with release: never stages its released files', async (t) => {
+/** The files are released, and then come under `release: never` unless they are named `other`. */
+async function releasedSite(...names: string[]): Promise<Scene> {
   const s = await Scene.start(`${POLICY}release: {idle: 0s}\n`);
-  await s.write('index', 'other');
+  await s.write(...names);
   await archive(s);
-  t.strictSame(s.offline('index', 'other'), ['index', 'other']);
+  if (s.offline(...names).length < names.length) throw new Error('a file is not released');
 
   await s.setPolicy(NEVER);
+  return s;
+}
+
+/** Runs an agent that requests the files, and is killed before it has read one. */
+async function interrupt(s: Scene): Promise<void> {
+  s.near.failing = 'down';
+  const volume = s.agent();
+  await s.clock.advance(MINUTE_MS);
+  volume.kill();
+  s.near.failing = null;
+  s.cluster.commitAll();
+}
+
+for (const hasBatchCalls of [true, false]) {
+  void t.test(`a new rule with release: never stages, batch calls: ${hasBatchCalls}`, async (t) => {
+    const s = await releasedSite('index', 'other');
+    const metadata = (): unknown =>
+      [s.mount.find('index').ctimeNs, new Map(s.mount.find('index').xattrs)];
+    const before = metadata();
+
+    const volume = s.mount.volume();
+    if (!hasBatchCalls) volume.batch = null;
+    t.strictSame(await s.once(volume), []);
+    t.strictSame(s.offline('index', 'other'), ['other']);
+    t.strictSame(metadata(), before, 'staging keeps the ctime');
+  });
+}
+
+void t.test('the requests of release: never survive a kill, and end with the rule', async (t) => {
+  for (const keepsRule of [true, false]) {
+    const s = await releasedSite('index');
+    await interrupt(s);
+    t.match(await s.status(), { queued: 1 });
+
+    if (!keepsRule) await s.setPolicy(POLICY);
+    await archive(s);
+    t.strictSame(s.offline('index'), keepsRule ? [] : ['index']);
+    t.match(await s.status(), { queued: 0 });
+  }
+});
+
+void t.test('the requests of release: never leave the spare space, however long they wait', async (t) => {
+  const names = Array.from({ length: 10 }, (_, nr) => `index${nr}`);
+  const s = await releasedSite(...names);
+  await s.setPolicy(`${NEVER}release: {high: 80%, low: 70%, stay: 1m}\n`);
+  await interrupt(s);
+
+  // As if another agent had counted on the same free space.
+  s.cluster.capacityBytes = 10 * 8192;
+  const volume = s.agent();
+  await s.clock.advance(15 * MINUTE_MS);
+  volume.kill();
+  t.equal(online(s.mount, names).length, 8);
+});
+
+void t.test('a failed request of release: never is reported, and not repeated', async (t) => {
+  const s = await releasedSite('index');
+  s.corrupt(s.near, 'index');
+  const volume = s.agent();
+  await s.clock.advance(2 * MINUTE_MS);
+
+  const { metaSeq } = s.mount.find('index');
+  await s.clock.advance(2 * MINUTE_MS);
+  volume.kill();
+  t.equal(s.mount.find('index').metaSeq, metaSeq);
+  t.match(await s.status(), { queued: 0, failed: { files: 1 } });
+});
+
+void t.test('an upgrade downloads no file of release: never', async (t) => {
+  const s = await releasedSite('index');
+  // An earlier release has applied the rule.
+  await s.with((ctx) => ctx.state.set(STATE.rescan, { policy: ctx.policyId, started: ctx.now(),
+    placement: placementIdOf(ctx.policy), endSeq: 0n, periodic: false }));
+  await s.clock.advance(8 * 24 * HOUR_MS);
   await archive(s);
-  t.strictSame(s.offline('index', 'other'), ['other']);
+  await archive(s);
+  t.strictSame(s.offline('index'), ['index']);
+
+  await adoptIn(s, s.mount);
+  await archive(s);
+  t.strictSame(s.offline('index'), []);
 });
 
 void t.test('a file that the roll-forward writes has no reused blocks', async (t) => {

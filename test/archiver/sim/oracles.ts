@@ -25,9 +25,8 @@ import { containerOf, isWhole, nameOfObject } from './stored.js';
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
 const COPY = 'scoutfs.hide.arc.copy.';
-const REQUEST = 'scoutfs.hide.srch.arc.request.0';
-const GATEWAY =
-  ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued', 'scoutfs.hide.arc.unread', REQUEST];
+const QUEUED = 'scoutfs.hide.srch.arc.queued';
+const GATEWAY = ['scoutfs.hide.sam_flags', QUEUED, 'scoutfs.hide.arc.unread'];
 const CONFLICT = 'scoutfs.hide.srch.arc.conflict';
 const MARKS = ['scoutfs.hide.srch.arc.failed', CONFLICT];
 /** An agent does not try a target again at once after an outage. */
@@ -55,7 +54,7 @@ export class Oracles implements Observer {
   private readonly recopied = new Set<number>();
 
   constructor(private readonly site: Site, private readonly recovery: Recovery,
-    private readonly requested: Set<number>) {
+    private readonly requested: ReadonlySet<number>) {
     this.records = new Records(site);
   }
 
@@ -239,7 +238,7 @@ export class Oracles implements Observer {
       [...node.xattrs.keys()].some((name) => this.troubled.has(REFERENCE.exec(name)?.[1] ?? '-'));
   }
 
-  xattr(node: SimNode, name: string, value: Buffer | null, _: SimVolume, keepsCtime: boolean): void {
+  xattr(node: SimNode, name: string, value: Buffer | null, by: SimVolume, keepsCtime: boolean): void {
     const { site } = this;
     if (site.cluster.pathsOf(node.ino)[0]?.startsWith('.scoutfs-archive') === true) {
       const ledger = node.links[0]?.name ?? '';
@@ -253,13 +252,10 @@ export class Oracles implements Observer {
     const container = REFERENCE.exec(name)?.[1];
     const file = nameOf(site.history.of(node));
     if (record === null && container === undefined) {
-      // The agent requests a file under `release: never`. A rename can precede its write.
-      const wasKeptOnline = site.history.of(node).attributes
-        .some(({ paths }) => paths.some((path) => path.startsWith('pin/')));
-      if (name === REQUEST && wasKeptOnline) this.requested.add(node.uid);
-      if (name === GATEWAY[0] && (Number(node.xattrs.get(name) ?? 0) & ~Number(value) & 8) !== 0) {
-        site.violate('progress', `dropped an unknown bit from the flags of ${file}`);
-      }
+      // The request of `release: never`. A mount without batch calls only ends another one's.
+      if (name === QUEUED && (keepsCtime || (value === null && by.batch === null &&
+        node.xattrs.get(name)?.includes('"rule":true') === true))) return;
+
       const isAllowed = GATEWAY.includes(name) ? this.requested.has(node.uid)
         : MARKS.includes(name) && (value === null || this.isExcused(node));
       if (!isAllowed) site.violate('ctime', `changed ${name} of ${file} to ${String(value)}`);

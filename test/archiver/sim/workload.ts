@@ -206,6 +206,6 @@ export class Workload {
   private request(mount: SimMount, path: string): void {
     const node = mount.find(path);
     this.requested.add(node.uid);
-    mount.setXattr(path, FLAGS, String(Number(node.xattrs.get(FLAGS) ?? 0) | 8 | 1));
+    mount.setXattr(path, FLAGS, String(Number(node.xattrs.get(FLAGS) ?? 8) | 1));
   }
 }

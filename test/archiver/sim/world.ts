@@ -360,7 +360,7 @@ class World {
   private unserved(): string | undefined {
     // Bit 2 stays after a request that failed because no copy was intact.
     const entry = this.site.history.files
-      .find(({ node }) => (Number(node.xattrs.get(FLAGS) ?? 0) & ~(2 | 8)) !== 0);
+      .find(({ node }) => (Number(node.xattrs.get(FLAGS) ?? 8) & ~2) !== 8);
     return entry && `${nameOf(entry)} has the flags ${String(entry.node.xattrs.get(FLAGS))}`;
   }
 
