@@ -17,7 +17,14 @@ t.test('a drill has another fsid than the living volume, and changes no target',
     [ $(sort -u /run/scoutfs/.mounts/*/fsid | wc -l) = 2 ]
     wait $! || { cat out; false; }
     says 'Route.*Load the dump.*Roll forward'; says 'Rolled forward'; says 'A recovery would work'
-    fingerprint /backup | diff targets -; diff -r before /backup`);
+    fingerprint /backup | diff targets -; diff -r before /backup
+
+    # A roll-forward does not meet a conflict that the dump has.
+    file=$DIR/project/kept; block=$(scoutfs get-fiemap --physical $file | head -n 1)
+    printf DECAY | dd of=/dev/data bs=4096 seek=$block conv=notrunc,fsync
+    dd if=$file iflag=nocache count=0; exits 1 scoutfs archive verify --online $file
+    archive; dump
+    recover 4 --drill $KIT; says '^loss: project/kept: .* may be corrupt'; omits 'owns its'`);
 });
 
 t.test('files whose rule makes no copies are one note, and hide no loss', { skip }, async (t) => {
