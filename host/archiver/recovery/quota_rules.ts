@@ -6,12 +6,13 @@
  *
  * Invariants
  *   - a rule that was set or removed in the volume since the fork stays so
- *   - all additions precede all deletions: a changed limit is never absent, and a repeated run
- *     does not take its own deletions for the administrator's
+ *   - a rule's new versions precede the deletion of its old one: a changed limit is never absent,
+ *     and a repeated run does not take its own deletions for the administrator's
  */
 import type { QuotaRule } from '../../api/quota.js';
 import { parseQuotaRule, quotaRuleText } from '../../api/quota.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { decodeFormat, ownerRecords } from '../catalogue/owner_record.js';
 import { ruleTexts } from '../catalogue/quota_record.js';
@@ -75,6 +76,20 @@ async function deleteWithCopy(volume: Volume, rule: QuotaRule): Promise<void> {
   const limit = limitOf(rule);
   if (limit !== null) await volume.deleteQuotaRule(ruleOf({ ...limit, isExceeded: true }));
   await volume.deleteQuotaRule(rule);
+}
+
+/** Applies the changes that raise or remove a limit. The old limits could refuse the files. */
+export async function raiseLimits(volume: Volume, { add, remove }: RuleChanges): Promise<void> {
+  const added = groupBy(add, withoutLimit);
+
+  for (const text of remove) {
+    const old = parseQuotaRule(text);
+    const versions = (added.get(withoutLimit(text)) ?? []).map(parseQuotaRule);
+    if (versions.some(({ limit }) => limit < old.limit)) continue;
+
+    for (const rule of versions) await volume.addQuotaRule(rule);
+    await deleteWithCopy(volume, old);
+  }
 }
 
 /** Call it after the files are written, which the rules could refuse. @returns the problems */

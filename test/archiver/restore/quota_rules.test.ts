@@ -207,6 +207,24 @@ void t.test('a roll-forward applies the later changes, but not over local ones',
   t.ok(kills >= 4);
 });
 
+void t.test('a roll-forward raises limits before the files, and lowers them after', async (t) => {
+  const s = await site(limit(1, 10), limit(1, 10, 101), limit(2, 10), limit(3, 10));
+  const mount = dumpOf(s)();
+  await put(s.mount, { later: 'text' });
+  setRules(s.mount, limit(1, 20), limit(3, 5), limit(4, 5));
+  await archive(s);
+
+  let atCreation: string[] | undefined;
+  const newVolume = mount.volume.bind(mount);
+  mount.volume = () => Object.assign(newVolume(), { onStep: () => {
+    if (mount.lookup('later') !== undefined) atCreation ??= rulesOf(mount);
+  } });
+
+  await adoptIn(s, mount, FORWARD);
+  t.strictSame(atCreation, [limit(1, 20), limit(3, 10)]);
+  t.strictSame(rulesOf(mount), rulesOf(s.mount));
+});
+
 void t.test('recover replaces rules of its dump that no part has seen', async (t) => {
   const s = await site(limit(1, 10));
   setRules(s.mount, limit(1, 20), RAW);
