@@ -24,6 +24,8 @@ export interface LossOptions
   extends Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
   overwrite?: boolean;
   isReleased?: boolean;
+  /** A file with a conflict is created as released, with both of its sides. */
+  keepsConflicts?: boolean;
 }
 
 export async function storedPolicy(state: State): Promise<Policy> {
@@ -61,7 +63,8 @@ async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,
 export async function restoreFiles(recovery: Recovery, request: RestoreRequest):
 Promise<RestoredFiles> {
   const effects = request.released;
-  if (effects === undefined) await checkDrives(recovery, request.mount);
+  const readsAll = effects === undefined || request.releasesOnlyConflicts === true;
+  if (readsAll) await checkDrives(recovery, request.mount);
 
   await using released = effects && await Context.open(effects);
   const restored = await restore(recovery, { ...request, released });
@@ -71,7 +74,8 @@ Promise<RestoredFiles> {
 
 /** Restores in place what the report of a repair lists. */
 export function restoreLosses(host: ArchiveHost, losses: AsyncIterable<ListedLoss>,
-  { overwrite = false, isReleased = false, ...options }: LossOptions): Promise<RestoredFiles> {
+  { overwrite = false, isReleased = false, keepsConflicts = false, ...options }: LossOptions):
+Promise<RestoredFiles> {
   const { fileSystem, ...tree } = host.tree();
 
   let lacksRules = false;
@@ -85,7 +89,8 @@ export function restoreLosses(host: ArchiveHost, losses: AsyncIterable<ListedLos
   return withStoredTargets(host, options, async (recovery, written) => {
     const restored = await restoreFiles(recovery, {
       sources: [], losses: ofFiles(), isList: true, to: undefined, overwrite,
-      released: isReleased ? host.effects() : undefined,
+      released: isReleased || keepsConflicts ? host.effects() : undefined,
+      releasesOnlyConflicts: !isReleased,
       mount: { ...tree, volume: host.volume, written },
       ...fileSystem && { fileSystem },
     });

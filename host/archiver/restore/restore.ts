@@ -62,6 +62,8 @@ export interface RestoreOptions {
   overwrite: boolean;
   /** The context of the mount, to create files as released. */
   released?: Context | undefined;
+  /** With `released`: only files with a conflict are, because only they need that. */
+  releasesOnlyConflicts?: boolean;
   /** Has `to` and the mount's path; by default the real one. */
   fileSystem?: TreeFileSystem;
   /** For a bind mount: the directory of the volume at the mount's path. It has all sources. */
@@ -184,8 +186,9 @@ async function isOriginalPlace({ access }: Recovery, o: RestoreOptions,
 }
 
 /** @throws EXDEV if released files are wanted outside the volume */
-async function dataFor(recovery: Recovery, { released, mount }: RestoreOptions, fs: TreeFileSystem,
+async function dataFor(recovery: Recovery, o: RestoreOptions, fs: TreeFileSystem,
   top: TreeDirectory): Promise<'online' | Pins> {
+  const { released, mount } = o;
   if (released === undefined) return 'online';
   await using root = mount && await fs.open(mount.path);
   if ((await root?.file.inode())?.dev !== (await top.file.inode()).dev) {
@@ -194,6 +197,8 @@ async function dataFor(recovery: Recovery, { released, mount }: RestoreOptions, 
   }
   const { owned, reason } = await released.catalogue.ownership();
   if (owned) return new Pins(released);
+  if (o.releasesOnlyConflicts === true) return 'online';
+
   recovery.warn(`writing the data, because only the archive's owner can keep copies: ${reason}`);
   return 'online';
 }
@@ -316,6 +321,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     steps: () => joined(listed?.renamed.steps(),
       selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename))),
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
+    releasesOnlyConflicts: o.releasesOnlyConflicts === true,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     ...listed && { substitutes },
     onOtherState: (leaf, place, oldMtime) => pairs.add(leaf, place, oldMtime),

@@ -70,6 +70,8 @@ export interface SyncOptions extends TreeRules {
    * - pins: they are released where that is safe and their rule allows it, and otherwise online
    */
   data: 'online' | 'offline' | Pins;
+  /** With pins: every file without a conflict is online. */
+  releasesOnlyConflicts?: boolean;
   /** For `offline` data in a replica. */
   batch?: BatchFiles;
   /** Runs when the versions are chosen, before the first change. */
@@ -223,6 +225,7 @@ class TreeSync {
       const { keepsConflicts } = this.versions;
       return keepsConflicts ? await asConflict(pins, contents, contents.conflict) : null;
     }
+    if (this.o.releasesOnlyConflicts === true) return null;
     if (contents.record.inconsistentMs !== undefined) return null;
 
     const path = [...this.where.path, ...namesOf(place)].map((name) => name.toString('latin1'));

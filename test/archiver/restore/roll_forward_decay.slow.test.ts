@@ -91,6 +91,24 @@ void t.test('the tip stays open if the earlier copy is missing', async (t) => {
   t.match(await adoptIn(s, mount, FORWARD), { status: 1, openTips: { length: 1 } });
 });
 
+void t.test('recover gives both sides to a file that a repair has removed', async (t) => {
+  const { s } = await decayed();
+  await put(s.mount, { other: 'other' });
+  await archive(s);
+  const losses = ['scan', 'other'].map((name) => ({ kind: 'removed' as const, newPath: null,
+    ino: Number(s.mount.find(name).ino), paths: [Buffer.from(`/${name}`)], inodeRanges: [] }));
+  s.mount.unlink('scan');
+  s.mount.unlink('other');
+
+  await command(s, {}, (recovery, ctx, volume) => restore(recovery, {
+    sources: [], isList: true, losses, to: undefined, overwrite: false,
+    released: ctx, releasesOnlyConflicts: true,
+    mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
+  }));
+  t.strictSame(s.offline('scan', 'other'), ['scan'], 'the other file is online, as it was');
+  t.strictSame(await sidesOf(s, s.mount), ['DECAY', 'SOUND']);
+});
+
 void t.test('a restore after a repair gives advice that fits the file it has made', async (t) => {
   for (const [isReleased, advice] of [[false, /with --at$/], [true, /archive resolve/]] as const) {
     const { s } = await decayed();
