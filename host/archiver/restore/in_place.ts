@@ -5,6 +5,7 @@
  *   - it changes no contents, and removes no name
  *   - it changes only the inode that listed.ts has examined
  */
+import { restoreConflict } from '../store/mender.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Volume } from '../volume/volume.js';
 import type { Attempt } from './attributes.js';
@@ -30,6 +31,11 @@ async function update(volume: Volume, top: TreeDirectory, file: TreeFile,
     await new PinOwners(volume).noteLines(inode);
     await setPosixAttributes(file, await withOwnPosition(volume, file, inode), 'recovery', attempt);
   }
+  if (!isMisplaced && kinds.has('xattrs') && typeOf(inode) === 'file') {
+    await using own = await volume.open(BigInt(inode.ino));
+    if (own !== null) await attempt('its conflict', restoreConflict(own, inode));
+  }
+
   const lacksNames = kinds.has('names') || kinds.has('lost+found');
   if (!lacksNames) return true;
   if (typeOf(inode) === 'directory') return false;

@@ -58,6 +58,20 @@ function describes(line: InodeLine, file: Inode, stat: InodeStat): boolean {
     (isSameSeq || line.mtime === file.posix.mtimeNs);
 }
 
+/** Gives a file the conflict of a line, with the earlier records that it keeps. */
+export async function restoreConflict(file: Inode, line: InodeLine): Promise<void> {
+  const conflict = xattrMap(line).get(CONFLICT);
+  const current = currentRecord(line);
+  if (conflict === undefined || current === null) return;
+  if (!describes(line, file, await file.stat())) return;
+
+  await file.setXattr(CONFLICT, conflict, 'create');
+  const { kept } = decodeConflict(conflict);
+  for (const other of recordsOf(line).filter((r) => kept.includes(recordName(r)))) {
+    if (recordName(other) !== recordName(current)) await createRecord(file, other);
+  }
+}
+
 /**
  * Gives a file the record and the references of a line, as far as it lacks them.
  * @returns whether anything was missing
@@ -67,15 +81,10 @@ async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
   const record = currentRecord(line);
   if (record === null || !describes(line, file, stat)) return false;
   const own = recordFor(await readRecords(file, names), stat);
+
+  // A file that has its record and no mark can have had its conflict resolved since.
+  if (own === null || names.includes(CONFLICT)) await restoreConflict(file, line);
   if (own !== null) return await setReferences(file, [own], names);
-  const conflict = xattrMap(line).get(CONFLICT);
-  if (conflict !== undefined) {
-    await file.setXattr(CONFLICT, conflict, 'create');
-    const { kept } = decodeConflict(conflict);
-    for (const other of recordsOf(line).filter((r) => kept.includes(recordName(r)))) {
-      if (recordName(other) !== recordName(record)) await createRecord(file, other);
-    }
-  }
   return await createRecord(file, { ...record, dataSeq: stat.dataSeq });
 }
 

@@ -109,6 +109,25 @@ void t.test('recover gives both sides to a file that a repair has removed', asyn
   t.strictSame(await sidesOf(s, s.mount), ['DECAY', 'SOUND']);
 });
 
+void t.test('a conflict comes back whichever of its xattrs a repair has lost', async (t) => {
+  for (const lost of [/conflict$/, /arc\.\d+$/, /conflict$|arc\.\d+$|totl/]) {
+    const { s } = await decayed();
+    const { ino, xattrs } = s.mount.find('scan');
+    const names = [...xattrs.keys()].filter((name) => lost.test(name));
+    for (const name of names) xattrs.delete(name);
+    t.not(names.length, 0);
+
+    const losses = [{ kind: 'xattrs' as const, ino: Number(ino), paths: [Buffer.from('/scan')],
+      newPath: null, inodeRanges: [] }];
+    await command(s, {}, (recovery, _, volume) => restore(recovery, {
+      sources: [], isList: true, losses, to: undefined, overwrite: false,
+      mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
+    }));
+    await adoptIn(s, s.mount);
+    t.strictSame(await sidesOf(s, s.mount), ['DECAY', 'SOUND'], String(lost));
+  }
+});
+
 void t.test('a restore after a repair gives advice that fits the file it has made', async (t) => {
   for (const [isReleased, advice] of [[false, /with --at$/], [true, /archive resolve/]] as const) {
     const { s } = await decayed();
