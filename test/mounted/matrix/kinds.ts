@@ -259,6 +259,19 @@ export const KINDS: readonly Kind[] = [
       }`,
   },
   {
+    // The route `repair` loses these files. The padding keeps other inodes out of their btree leaf.
+    name: 'in-one-leaf',
+    rules: [{ match: 'never-released', more: 'release: never' }],
+    create: `pad() { for f in $1{1..3}; do : >$f; tag $f user.pad $(printf %030000d 0); done; }
+      pad before; files plain sparse pinned never-released immutable; ln -s plain symlink; pad after
+      for f in plain sparse pinned never-released immutable symlink; do
+        tag $f trusted.marker $TREE-marker; tag $f scoutfs.hide.note 1
+      done
+      ln plain link; chown 2002 plain; setfacl -m u:2001:r plain
+      truncate -s 1M sparse; append sparse; chattr +i immutable`,
+    archived: 'scoutfs archive pin pinned',
+  },
+  {
     name: 'history',
     create: 'echo first >thesis; files deleted; chown -R 2001:2001 .; chmod 700 .',
     change: 'echo second >thesis; rm deleted',
