@@ -106,7 +106,7 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
   { ...STALE_JOURNAL, files: /^older-journal$/, aspects: /^state$/, becomes: 'ok 1400 rows' },
 
   {
-    routes: LOSSY,
+    routes: LOSSY.filter((route) => route !== 'earlier time'),
     files: /^replaced-by-a-lost-file\/log$/,
     trees: ['changed'],
     aspects: EXISTENCE,
