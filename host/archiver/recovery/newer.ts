@@ -64,6 +64,8 @@ export interface DifferenceOptions {
   isLate: boolean;
   /** An interrupted roll-forward has changed the volume, too. */
   isResumed: boolean;
+  /** The volume is a dump that has just been loaded, so no user has changed it. */
+  isUnused: boolean;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -135,6 +137,7 @@ export class Difference {
   /** By the catalogue's inode numbers: those whose attributes both sides have changed. */
   readonly conflicts = new InoBitmap();
   readonly isLate: boolean;
+  readonly isUnused: boolean;
   /** By the catalogue's inode numbers: those that differ, and keep the volume's state. */
   private readonly kept = new InoBitmap();
   private readonly base: Snapshot | null;
@@ -148,11 +151,12 @@ export class Difference {
   private readonly batch: InodeBatch;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate, isResumed }: DifferenceOptions) {
+    { base, isLate, isResumed, isUnused }: DifferenceOptions) {
     this.batch = new InodeBatch(ctx);
     this.base = base;
     this.isLate = isLate;
     this.isResumed = isResumed;
+    this.isUnused = isUnused;
     this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
@@ -265,6 +269,9 @@ export class Difference {
 
   /** Whether a user may have made a file immutable since the fork. See also `conflicts`. */
   async isNewlyImmutable(own: InodeLine): Promise<boolean> {
+    // The base can predate a flag that the dump has, and `adopt` changes inodes too.
+    if (this.isUnused) return false;
+
     const isFromFork = own.dataSeq <= this.fork.lastSharedSeq;
     if (!own.retention || !isFromFork || this.isLate || this.shared.has(own.ino)) return false;
     return (await this.baseLineOf(own))?.retention !== true && await this.isTouched(own);

@@ -73,3 +73,20 @@ void t.test('an immutable file without any copy is removed and reported', async 
   t.match(await adoptIn(s, mount, FORWARD), { status: 1, removed: 1, named: ['lost uncopied'] });
   t.equal(mount.lookup('uncopied'), undefined);
 });
+
+void t.test('a flag that only the dump has protects nothing in recover', async (t) => {
+  const s = await archived();
+  await put(s.mount, { 'dir/new': 'N' });
+  s.mount.link('dir/plain', 'dir/second');
+  for (const path of ['dir/new', 'dir/plain']) setFlag(s.mount, path, true);
+  const dump = dumpOf(s.mount);
+  await archive(s);
+
+  for (const path of ['dir/new', 'dir/plain']) setFlag(s.mount, path, false);
+  for (const path of ['dir/new', 'dir/plain', 'dir/second']) s.mount.unlink(path);
+  await archive(s);
+
+  const mount = loadDump(dump, { offline: true }).mount();
+  t.match(await adoptIn(s, mount, { ...FORWARD, isJustLoaded: true }), { status: 0 });
+  t.strictSame(textsOf(await treeOf(s, mount)), textsOf(await treeOf(s, s.mount)));
+});
