@@ -58,18 +58,28 @@ function describes(line: InodeLine, file: Inode, stat: InodeStat): boolean {
     (isSameSeq || line.mtime === file.posix.mtimeNs);
 }
 
-/** Gives a file the conflict of a line, with the earlier records that it keeps. */
-export async function restoreConflict(file: Inode, line: InodeLine): Promise<void> {
+/** Gives a file the conflict mark of a line, if any, with the earlier records that it keeps. */
+async function restoreMark(file: Inode, line: InodeLine, current: FileRecord): Promise<void> {
   const conflict = xattrMap(line).get(CONFLICT);
-  const current = currentRecord(line);
-  if (conflict === undefined || current === null) return;
-  if (!describes(line, file, await file.stat())) return;
+  if (conflict === undefined) return;
 
   await file.setXattr(CONFLICT, conflict, 'create');
   const { kept } = decodeConflict(conflict);
   for (const other of recordsOf(line).filter((r) => kept.includes(recordName(r)))) {
     if (recordName(other) !== recordName(current)) await createRecord(file, other);
   }
+}
+
+/** Gives a file the conflict of a line, with the records of both sides. */
+export async function restoreConflict(file: Inode, line: InodeLine): Promise<void> {
+  const current = currentRecord(line);
+  if (current === null || !xattrMap(line).has(CONFLICT)) return;
+  const stat = await file.stat();
+  if (!describes(line, file, stat)) return;
+
+  await restoreMark(file, line, current);
+  // The earlier record has the same version, so no later step would miss this one.
+  await createRecord(file, { ...current, dataSeq: stat.dataSeq });
 }
 
 /**
@@ -83,7 +93,7 @@ async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
   const own = recordFor(await readRecords(file, names), stat);
 
   // A file that has its record and no mark can have had its conflict resolved since.
-  if (own === null || names.includes(CONFLICT)) await restoreConflict(file, line);
+  if (own === null || names.includes(CONFLICT)) await restoreMark(file, line, record);
   if (own !== null) return await setReferences(file, [own], names);
   return await createRecord(file, { ...record, dataSeq: stat.dataSeq });
 }

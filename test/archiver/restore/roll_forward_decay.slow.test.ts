@@ -110,9 +110,11 @@ void t.test('recover gives both sides to a file that a repair has removed', asyn
 });
 
 void t.test('a conflict comes back whichever of its xattrs a repair has lost', async (t) => {
-  for (const lost of [/conflict$/, /arc\.\d+$/, /conflict$|arc\.\d+$|totl/]) {
+  const patterns = [/conflict$/, /arc\.\d+$/, /arc\.\d+\.1$/, /conflict$|arc\.\d+$|totl/];
+  for (const [lost, state] of patterns.flatMap((p) => [[p, 'online'], [p, 'offline']] as const)) {
     const { s } = await decayed();
-    const { ino, xattrs } = s.mount.find('scan');
+    const { ino, xattrs, blocks } = s.mount.find('scan');
+    if (state === 'offline') blocks.set(0, { bytes: Buffer.alloc(4096), state });
     const names = [...xattrs.keys()].filter((name) => lost.test(name));
     for (const name of names) xattrs.delete(name);
     t.not(names.length, 0);
@@ -124,7 +126,7 @@ void t.test('a conflict comes back whichever of its xattrs a repair has lost', a
       mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
     }));
     await adoptIn(s, s.mount);
-    t.strictSame(await sidesOf(s, s.mount), ['DECAY', 'SOUND'], String(lost));
+    t.strictSame(await sidesOf(s, s.mount), ['DECAY', 'SOUND'], `${String(lost)} ${state}`);
   }
 });
 
