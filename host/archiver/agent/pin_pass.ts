@@ -8,6 +8,7 @@
  * Invariants
  *   - enforcement takes no lock, so a user's requests cannot prevent it
  *   - a user's pins are listed before any is read, so one that replaces another is not added to it
+ *   - it requests no stage while the volume may not release, because readers need that space
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, hasMoreThan, inBatches } from '../../util/async.js';
@@ -24,6 +25,7 @@ import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
+import { mayRelease } from '../store/trial_volume.js';
 import { STAGE_FAILED, STAGE_REQUESTED, readFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
@@ -55,6 +57,8 @@ class Review {
   failed = 0;
   /** What stays pinned, by uid. */
   private readonly kept = new Map<number, PinAmount & { directories: bigint[] }>();
+  /** null until a pinned file is offline */
+  private canRelease: boolean | null = null;
 
   constructor(private readonly ctx: Context, private readonly mayStage: boolean) {}
 
@@ -205,8 +209,14 @@ class Review {
     return files.filter(({ holds }) => holds);
   }
 
-  private stage(files: readonly PinnedFile[]): Promise<void> {
-    return this.change(files.filter((f) => f.isOffline && this.mayStage), async (file, { pin }) => {
+  private async stage(files: readonly PinnedFile[]): Promise<void> {
+    const offline = files.filter(({ isOffline }) => isOffline && this.mayStage);
+    if (offline.length === 0) return;
+
+    this.canRelease ??= await mayRelease(this.ctx);
+    if (!this.canRelease) return;
+
+    await this.change(offline, async (file, { pin }) => {
       const flags = await readFlags(file);
       if ((flags & STAGE_REQUESTED) !== 0n ||
         ((flags & STAGE_FAILED) !== 0n && await file.getXattr(NO_ROOM) === null)) return;

@@ -7,6 +7,7 @@
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
  *   - an agent clears bit 1 only after the last block is staged, or together with setting bit 2
  *   - a request waits for room (`request_waits.ts`), and never fails for lack of it
+ *   - a request of `release: never` also waits while the volume may not release
  *   - each user with requests gets an equal share of the files that are being staged
  */
 import { encodeJson } from '../../observe/archive/stored.js';
@@ -23,6 +24,7 @@ import { isRequested, latestRequest, markUnread, readUnread, removeRequests, rul
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { inspect, markFailed } from '../store/inspect.js';
+import { mayRelease } from '../store/trial_volume.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
@@ -72,6 +74,8 @@ export class Requests {
   /** The requests that had no room since the last search began. */
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
+  /** null until a request of `release: never` needs it. Each search resets it. */
+  private canRelease: boolean | null = null;
   private cancelled = 'null';
   private isShortOfRoom = false;
   readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
@@ -139,10 +143,14 @@ export class Requests {
     const nowMs = ctx.clock.monotonicMs();
     if (shares.join() !== this.searched.shares || nowMs - this.searched.atMs > MINUTE_MS) {
       this.leftOut = 0;
+      this.canRelease = null;
       await this.search(shares);
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
     await this.readFacts();
+    if ([...this.queue.values()].some(({ facts }) => facts?.isByRule === true)) {
+      this.canRelease ??= await mayRelease(ctx);
+    }
 
     // `run --once` has no next step, so it allots again what its stages have left.
     const tried = new Set<bigint>();
@@ -193,9 +201,10 @@ export class Requests {
     return allotment;
   }
 
-  private stateOf({ ino }: Facts, { dueMs, result }: Entry): Requested['state'] {
+  private stateOf({ ino, isByRule }: Facts, { dueMs, result }: Entry): Requested['state'] {
     if (this.staging.has(ino) || this.tape.has(ino)) return 'staging';
     if (this.stager.releases.has(ino)) return 'delayed';
+    if (isByRule === true && this.canRelease !== true) return 'delayed';
     return dueMs <= this.ctx.clock.monotonicMs() || isDataFull(result) ? 'ready' : 'delayed';
   }
 

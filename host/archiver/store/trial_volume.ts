@@ -6,9 +6,11 @@
  * Invariant: a former owner, a clone and a loaded dump are not trial volumes. Their online data can
  * be the last of a version that the present owner expires.
  */
+import { isNotOwner } from '../catalogue/catalogue.js';
 import { hasJumped } from '../state/counters.js';
 import type { Tenure } from '../state/tenure.js';
 import { isInherited, readTenure, volumeName } from '../state/tenure.js';
+import { isFatal } from '../stop.js';
 import type { Context } from './context.js';
 
 /** @returns null unless the volume is a trial volume */
@@ -25,6 +27,20 @@ export async function trialTenure({ catalogue, volume }: Context): Promise<Tenur
 
   const isOwner = tenure.isDrill !== true && (await catalogue.ownership()).owned;
   return isOwner ? null : tenure;
+}
+
+/**
+ * Whether the volume is the owner or a trial volume. Any other never gets back the space of a
+ * staged file. It lists the targets, and is no evidence for a release.
+ */
+export async function mayRelease(ctx: Context): Promise<boolean> {
+  try {
+    await ctx.catalogue.checkOwner({ isRoutine: true });
+    return true;
+  } catch (e) {
+    if (isFatal(e)) throw e;
+    return isNotOwner(e) && await trialTenure(ctx) !== null;
+  }
 }
 
 /** An interim owner can lose the archive between its first copy and its first catalogue part. */

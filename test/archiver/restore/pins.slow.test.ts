@@ -11,9 +11,10 @@ import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
 import { STATE } from '../../../host/archiver/state/keys.js';
 import { placementIdOf } from '../../../host/archiver/state/rescan.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { HOUR_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
-import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from '../scene.js';
+import { FLAGS, ONE, ON_DEMAND, Scene, TWO, bytesOf } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
 import { loadDump, simFileSystem, simRoot } from '../sim_tree.js';
@@ -198,6 +199,58 @@ void t.test('a smaller data device is not filled, and nothing is read twice', as
     const seen = transfers(s);
     t.strictSame(await s.once(mount.volume()), []);
     t.strictSame(seen, []);
+  }
+});
+
+void t.test('a pending takeover defers the stages that nobody has requested', async (t) => {
+  const { s } = await pinnedSite();
+  const { mount } = await rebuildIn(s);
+  s.near.onStep = ({ op }) => {
+    if (op === 'put') throw new TargetError('refused', 'near', 'read-only');
+  };
+  await t.rejects(takeover(s, mount.volume(), true), /no target has recorded/);
+  await ask(s, mount, ALICE, ['plain'], (files) => files.requestStage());
+
+  const paths = ['plain', 'renewed', 'late', 'index'];
+  const volume = s.agent(mount);
+  await s.clock.advance(3 * MINUTE_MS);
+  t.strictSame(online(mount, paths), ['plain']);
+
+  s.near.onStep = null;
+  await s.clock.advance(5 * MINUTE_MS);
+  volume.kill();
+  t.strictSame(online(mount, paths), paths);
+});
+
+void t.test('a former owner stages no pin until it takes the archive back', async (t) => {
+  const { s } = await pinnedSite();
+  const paths = ['late', 'index'];
+  await takeover(s, (await rebuildIn(s)).mount.volume(), true);
+  for (const path of paths) s.mount.volume().releaseRange(s.mount.find(path), 0, 4096);
+  await archive(s);
+  t.strictSame(online(s.mount, paths), []);
+
+  await takeover(s, s.mount.volume(), true);
+  await archive(s);
+  t.strictSame(online(s.mount, paths), paths);
+});
+
+void t.test('pins are staged while a second target is down or hangs', async (t) => {
+  for (const hangs of [false, true]) {
+    const s = await Scene.start(TWO.replace('[{', '[{match: index, copies: [near], release: never}, {')
+      + ON_DEMAND);
+    const paths = ['model', 'index'];
+    await create(s.mount, ...paths);
+    await pin(s, ROOT, ['model']);
+    await archive(s);
+    for (const path of paths) s.mount.volume().releaseRange(s.mount.find(path), 0, 4096);
+
+    if (hangs) s.far.onStep = () => new Promise(() => undefined);
+    else s.far.failing = 'down';
+    const volume = s.agent();
+    await s.clock.advance(2 * MINUTE_MS);
+    volume.kill();
+    t.strictSame(online(s.mount, paths), paths);
   }
 });
 
