@@ -55,6 +55,13 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     recover 4 $KIT --meta /dev/newmeta --data /dev/data $DIR; says "may hold another file's data"
     reports '^loss: a/3: its blocks may have been reused'; omits 'gives up the data of 21'; undo
 
+    # A file that has a copy of an earlier version is a loss, and is not counted.
+    scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR
+    echo old >$DIR/moved; archive; mv $DIR/moved $DIR/a; echo new >>$DIR/a/moved; archive
+    scoutfs umount $DIR
+    recover 4 $KIT --meta /dev/meta --data /dev/newdata $DIR
+    reports '^loss: a/moved: older version'; has_note 22 $CONFIG/recovery-*.txt; undo
+
     # The gateway's flag keeps this file without a copy, although its rule makes one.
     scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR
     name=$DIR/$(printf 'scoutfs archive ls \351'); : >"$name"

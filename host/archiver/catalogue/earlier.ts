@@ -12,11 +12,13 @@
  *   - inode numbers are reused after a rebuild, so one identifies an inode only with its crtime
  *   - each part has the ancestors of its files, so no part depends on another one
  */
+import { crc32c } from '../../core/crc32c.js';
 import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Ledger } from '../state/ledger.js';
 import { decodeLedger, ledgerPath } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
+import { InoBitmap } from './ino_set.js';
 import type { InodeLine, Link } from './line.js';
 import { ROOT_INO, decodeLine } from './line.js';
 import { Lineage } from './lineage.js';
@@ -276,6 +278,28 @@ Promise<Searched> {
     isAccepted.add(each);
     return isSameInode;
   });
+}
+
+/** Whether `findEarlier` can find a line for a file with this name. It errs only towards true. */
+export type EarlierFilter = (ino: number, name: Buffer) => boolean;
+
+/** One pass serves any number of files. The names are hashed to 27 bits, which bounds memory. */
+export async function readEarlierFilter(lineage: Lineage, o: SearchOptions):
+Promise<EarlierFilter> {
+  const [inos, names] = [new InoBitmap(), new InoBitmap()];
+  const hashOf = (name: Buffer): number => crc32c(0, name) >>> 5;
+
+  const parts = replay(lineage, { ...o, order: 'newestFirst', onUnreadable: () => undefined });
+  for await (const { listed, contents } of parts) {
+    for (const { ino, name, text } of linesOf(contents, listed, o.warn)?.files ?? []) {
+      if (!text.includes(ARC)) continue;
+
+      inos.add(ino);
+      if (name !== null) names.add(hashOf(Buffer.from(name.slice(1, -1))));
+      else for (const link of decoded(text)?.links ?? []) names.add(hashOf(link.name));
+    }
+  }
+  return (ino, name) => inos.has(ino) || names.has(hashOf(name));
 }
 
 export interface FoundLedger {

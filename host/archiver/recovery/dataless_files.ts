@@ -143,7 +143,8 @@ export class DatalessFiles implements AsyncDisposable {
       if (!this.unarchived.has(ino) || !lost.has(ino)) continue;
       if (await withOpen(this.volume, BigInt(ino), lacksData) !== true) continue;
 
-      if (recordsOf(own).length === 0 && recovery.exempt?.take(ino, own, paths) === true) {
+      if (recordsOf(own).length === 0 && recovery.exempt?.has(own, paths) === true) {
+        recovery.exempt.count(ino);
         await this.remove(BigInt(ino));
         continue;
       }

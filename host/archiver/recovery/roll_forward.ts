@@ -288,6 +288,10 @@ class RollForward {
       throw new Problem('exists', this.keptText('written'));
     }
 
+    // The dump can have a copy that has reached no catalogue part.
+    if (leaf.refusal?.kind === 'exempt' && recordsOf(own).length > 0) {
+      throw new Problem('not_archived', leaf.refusal.message);
+    }
     if (leaf.refusal !== null) throw leaf.refusal;
     await this.checkNotProtected(own);
     // Diverged histories count versions separately.

@@ -9,6 +9,8 @@
  * Invariant: nothing here changes the destination. Names have one character per byte.
  */
 import { escapePath, pathText } from '../../env/os/path_bytes.js';
+import { inBatches } from '../../util/async.js';
+import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { hasData, recordsOf } from '../catalogue/records.js';
 import { SpillTable } from '../spill/spill_table.js';
@@ -23,6 +25,8 @@ import { inParent } from './tree.js';
 import type { Leaf } from './versions.js';
 
 const JOURNAL_SUFFIXES = ['-wal', '-journal', '.wal', '.journal'];
+/** Each batch reads the catalogue's history once. */
+const BATCH_PAIRS = 50_000;
 
 /** @returns undefined unless that is the name of a journal */
 export function databaseOf(name: string): string | undefined {
@@ -40,7 +44,17 @@ export function copiedMs(line: InodeLine, mtime: bigint): number {
 }
 
 /** The file has had the restored contents until `untilMs`, and others by `changedMs`. */
-type Row = [names: string[], untilMs: number, changedMs: number | null];
+type Row =
+  [names: string[], untilMs: number, changedMs: number | null, ino: number, crtime: string];
+
+/** A restored file whose database or journal was written after `untilMs`. */
+interface Pair {
+  path: Buffer[];
+  inode: Pick<InodeLine, 'ino' | 'crtime' | 'links'>;
+  untilMs: number;
+  later: { name: Buffer; mtimeMs: number };
+  hasChanged: boolean;
+}
 
 const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
 
@@ -66,33 +80,58 @@ export class RestoredPairs implements AsyncDisposable {
     const changedMs = lastMtime !== undefined && lastMtime > inode.mtime ? msOf(lastMtime) : null;
 
     const names = namesOf(place).map((name) => name.toString('latin1'));
-    await this.files.add(JSON.stringify([names, untilMs, changedMs] satisfies Row));
+    const row: Row = [names, untilMs, changedMs, newest.ino, String(newest.crtime)];
+    await this.files.add(JSON.stringify(row));
   }
 
   /** Call it when the destination has its files. */
   async report(top: TreeDirectory, report: Report): Promise<void> {
-    for await (const row of this.files.drain()) {
-      const [names, untilMs, changedMs] = JSON.parse(row) as Row;
-      const path = names.map((name) => Buffer.from(name, 'latin1'));
+    for await (const pairs of inBatches(this.pairsIn(top), BATCH_PAIRS)) {
+      if (this.recovery.atMs !== undefined) await this.findChanges(pairs);
 
-      const later = await unless(inParent(top, path, (parent, name) =>
-        laterPartner(parent, name.toString('latin1'), untilMs)), 'ENOENT', 'ENOTDIR', 'EACCES');
-      if (later === null) continue;
-
-      const danger = `${pathText(later.name)} was written after this version; a journal from `
-        + 'another time corrupts its database';
-      if (changedMs !== null && changedMs < later.mtimeMs) {
-        report.problem(placeOf(path), 'conflict',
-          `${danger}, so move the journal away before you open the database`);
-      } else {
-        const shown = escapePath(pathOf(placeOf(path)));
-        this.recovery.err(`${shown}: ${danger}, so check a copy of the two files first`);
+      for (const { path, later, hasChanged } of pairs) {
+        const danger = `${pathText(later.name)} was written after this version; a journal from `
+          + 'another time corrupts its database';
+        if (hasChanged) {
+          report.problem(placeOf(path), 'conflict',
+            `${danger}, so move the journal away before you open the database`);
+        } else {
+          const shown = escapePath(pathOf(placeOf(path)));
+          this.recovery.err(`${shown}: ${danger}, so check a copy of the two files first`);
+        }
       }
     }
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.files[Symbol.asyncDispose]();
+  }
+
+  private async *pairsIn(top: TreeDirectory): AsyncGenerator<Pair> {
+    for await (const row of this.files.drain()) {
+      const [names, untilMs, changedMs, ino, crtime] = JSON.parse(row) as Row;
+      const path = names.map((name) => Buffer.from(name, 'latin1'));
+
+      const later = await unless(inParent(top, path, (parent, name) =>
+        laterPartner(parent, name.toString('latin1'), untilMs)), 'ENOENT', 'ENOTDIR', 'EACCES');
+      if (later === null) continue;
+
+      yield { path, untilMs, later, inode: { ino, crtime: BigInt(crtime), links: [] },
+        hasChanged: changedMs !== null && changedMs < later.mtimeMs };
+    }
+  }
+
+  /** Only the catalogue's later parts show a change of a file that has been deleted since. */
+  private async findChanges(pairs: readonly Pair[]): Promise<void> {
+    const { history, search } = this.recovery;
+    const wanted = pairs.filter(({ hasChanged }) => !hasChanged)
+      .map((pair) => ({ pair, inode: pair.inode, path: null }));
+
+    await findEarlier(history, wanted, search, ({ pair }, { inode }) => {
+      const mtimeMs = msOf(inode.mtime);
+      pair.hasChanged = mtimeMs > pair.untilMs && mtimeMs < pair.later.mtimeMs;
+      return pair.hasChanged || mtimeMs <= pair.untilMs;
+    });
   }
 }
 

@@ -153,7 +153,7 @@ export async function sortLosses(recovery: Recovery,
   const [inos, table] = [new InoBitmap(), recovery.newTable()];
   for await (const loss of losses) {
     inos.add(loss.ino);
-    await addByInode(table, loss.ino, encodeLoss(loss, recovery.exempt?.takeLoss(loss) === true));
+    await addByInode(table, loss.ino, encodeLoss(loss, recovery.exempt?.hasLoss(loss) === true));
     recovery.progress.count('losses read', table.count);
   }
   return { inos, table };
@@ -208,7 +208,7 @@ class Selector implements AsyncDisposable {
   /** The paths of `result.renamed`. */
   private readonly taken: SpillMap<true>;
 
-  constructor(recovery: Recovery, private readonly snapshot: Snapshot,
+  constructor(private readonly recovery: Recovery, private readonly snapshot: Snapshot,
     private readonly root: TreeDirectory, private readonly inodes: Inodes,
     private readonly o: SelectOptions) {
     [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
@@ -227,7 +227,10 @@ class Selector implements AsyncDisposable {
     const archived = await inodes.pathsOf(inode);
     const newPath = losses.find((loss) => loss.newPath !== null)?.newPath ?? null;
     if ([...reported, ...archived].some(isState)) return;
-    if (archived.length === 0 && losses.some(({ isExempt }) => isExempt)) return;
+    if (archived.length === 0 && losses.some(({ isExempt }) => isExempt)) {
+      this.recovery.exempt?.count(ino);
+      return;
+    }
 
     if (kinds.has('possibly-deleted') && archived.length === 0) {
       result.left.push(ino);

@@ -25,6 +25,9 @@ class CannotLink extends Error {}
 
 export async function makeOrReplace(dest: Destination, level: Level, place: Place, leaf: Leaf,
   replace: boolean): Promise<TreeFile> {
+  if (leaf.refusal?.kind === 'exempt' && !replace) {
+    dest.o.holdings.recovery.exempt?.count(leaf.newest.ino);
+  }
   if (leaf.refusal !== null) throw leaf.refusal;
   return await install(level, leaf, replace, (name) => make(dest, level, place, name, leaf));
 }

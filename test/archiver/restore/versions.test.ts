@@ -1,8 +1,8 @@
 /**
  * Which version of each file `restore` and `rebuild` choose, what they report, and their status.
  */
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { mkdirSync, utimesSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
 import t from 'tap';
 import { currentRecord } from '../../../host/archiver/catalogue/records.js';
 import { rangeIn } from '../../../host/archiver/store/fetch.js';
@@ -55,6 +55,33 @@ t.test('a released file without its record comes back under a rule without copie
   t.strictSame([(await a.restore('/')).status, a.files()], [0, { 'x.tmp': 'data' }]);
 });
 
+t.test('a file that has got a rule without copies comes back older', async (t) => {
+  const a = new Archive(t);
+  const [moved, saved, latin1] = await a.pack([a.near, a.far], 'moved', 'saved', 'latin1');
+  a.part([archived(2, [[1, 'x']], moved), archived(3, [[1, 'y.tmp']], saved),
+    archived(4, [[1, '\xe9.tmp']], latin1)]);
+  a.part([file(2, [[1, 'x.tmp']], 2, 9), deleted(3), deleted(4), file(5, [[1, 'y.tmp']], 1, 9),
+    file(6, [[1, '\xe9.tmp']], 1, 9)]);
+  t.strictSame(findings(await a.rebuild()),
+    ['x', 'y', '\udce9'].map((name) => `${name}.tmp older not_copied`));
+});
+
+t.test('the catalogue shows that a deleted database has changed before its journal', async (t) => {
+  for (const [changedSec, expected] of [[2n, ['db conflict']], [4n, []]] as const) {
+    const a = new Archive(t);
+    const [first, second] = await a.pack([a.near, a.far], 'one', 'two');
+    a.part([archived(2, [[1, 'db']], first)]);
+    a.part([file(2, [[1, 'db']], 2, 3, [recordOf(2, second)], { mtime: changedSec * 10n ** 9n })]);
+    a.part([deleted(2)]);
+
+    const journal = join(a.dir, 'to/db-wal');
+    mkdirSync(dirname(journal));
+    writeFileSync(journal, 'journal');
+    utimesSync(journal, 3, 3);
+    t.strictSame(findings(await a.restore('db', { atMs: 1000, keep: true })), expected);
+  }
+});
+
 t.test('a file that was saved by rename comes back older in a stray directory', async (t) => {
   const a = new Archive(t);
   const [data] = await a.pack([a.near, a.far], 'data');
@@ -99,8 +126,8 @@ t.test('a file that never had a copy is named and not created', async (t) => {
   const scratch = await a.rebuild();
   t.strictSame([scratch.status, findings(scratch), scratch.leaves.size],
     [1, ['x.tmp not_archived'], 0]);
-  t.equal(a.counted['near']?.gets.filter((key) => key === keyOf(1)).length, 1,
-    'the history is not searched for a file whose rule has no copies');
+  t.equal(a.counted['near']?.gets.filter((key) => key === keyOf(1)).length, 2,
+    'the snapshot and the filter read the part, but no search for a file that has no copies');
   a.part([file(3, [[1, 'new']], 1, 5)]);
   t.strictSame(findings(await a.restore('/')), ['new not_archived', 'x.tmp not_archived']);
   t.strictSame(a.files(), {});
