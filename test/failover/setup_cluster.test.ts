@@ -153,7 +153,7 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
   await node1.run(`for size in 0 64G; do truncate -s $size /dev/mapper/scoutfs-{meta,data}; done
     rm -r /etc/scoutfs; : >/etc/fstab`);
   t.match(await node1.run(`scoutfs recover --original-gone ${KIT} ${DEVICES} ${DIR}`),
-    'see "Clusters" in recover.md');
+    /mount it on all hosts[^]*see "Clusters" in recover\.md/);
   await exits(node1, 5, `${all} ${DEVICES}`);
   t.match(await exits(node2, 1, JOIN), 'another cluster key than the join file');
   await exits(node2, 5, `rm ${CONFIG}/cluster.key\n${JOIN}`);

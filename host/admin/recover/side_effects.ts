@@ -6,20 +6,25 @@
  */
 import type { Journal } from './journal.js';
 
-export function sideEffects({ route: { situation, volume, files }, answers }: Journal): string[] {
-  const keepsFiles = situation === 'intact' ||
-    (situation === 'behind' && answers.rollback === 'keep-state');
-  if (keepsFiles) return [];
+/** @param hasRepairs whether the recovery restores the files that a repair has lost */
+export function sideEffects({ route: { situation, files }, answers, at }: Journal,
+  hasRepairs: boolean): string[] {
+  const isSurvivor = situation === 'intact' || situation === 'corrupt' || situation === 'behind';
+  const keepsFiles = isSurvivor && (answers.rollback === 'keep-state' ||
+    (situation !== 'behind' && answers.rollback === null));
+  if (keepsFiles && !hasRepairs) return [];
 
   const lines = [
-    'Files that come from the archive are offline until they are read, unless they are pinned or '
-      + 'under "release: never".',
     files === 'rebuild' ? 'All NFS file handles become stale, and "watch" cursors invalid.'
       : 'The NFS file handles of files that are created again become stale.',
     'A file whose latest contents have no copy gets its last archived version, or is absent.',
     'A journal that may be from another time than its database goes to the quarantine.',
-    'Deleted files are put back if a lost file may have replaced them.',
   ];
-  if (volume === 'repair') lines.push('The directories of restored files get a new mtime.');
+  if (!keepsFiles) {
+    lines.unshift('Files that come from the archive are offline until they are read, unless they '
+      + 'are pinned or under "release: never".');
+  }
+  if (at === null) lines.push('Deleted files are put back if a lost file may have replaced them.');
+  if (hasRepairs) lines.push('The directories of restored files get a new mtime.');
   return lines;
 }

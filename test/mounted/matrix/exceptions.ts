@@ -12,7 +12,8 @@ const CATCH_UP = 'rollback, catching up';
 const REPAIR = 'repair';
 const REBUILDS = ['no dump', 'earlier time'];
 const ELSEWHERE = 'restore to another file system';
-const RESTORES = [ELSEWHERE, 'restore --released'];
+const IN_PLACE = ['restore in place', 'restore --released'];
+const RESTORES = [ELSEWHERE, ...IN_PLACE];
 const USERS_VIEW = "users' view";
 const VIEWS = ['view', USERS_VIEW];
 
@@ -25,6 +26,8 @@ const LOSSY = [...REBUILDS, ...ROLL_FORWARDS, DATA_LOST];
 const OUTDATED = /\/uncopied$|^merged-increment\/full$|^newer-journal\/app\.db$/;
 const OUTDATED_JOURNAL = /^older-journal\/app\.db-wal$/;
 const NEVER_COPIED = /^no-copies\/|\/log\.gz$/;
+/** The changed tree has files that no change touches. */
+const UNTOUCHED_EXCLUDED = /^(?!.*\/kept$)/;
 const RELEASABLE = /^(?!release-never\/|.*\/never-released$)/;
 
 const DATA = /^(contents|holes|size|mtime)$/;
@@ -55,7 +58,7 @@ const NEW_MTIME = {
   aspects: /^mtime$/,
   becomes: /^\d+$/,
   manual: ['limits.md', 'A directory gets a new mtime if a file that a repair has removed is '
-    + 'restored in it.'],
+    + 'restored in it'],
   plan: 'The directories of restored files get a new mtime.',
 } as const;
 
@@ -75,7 +78,9 @@ const STALE_JOURNAL = {
 
 const RECOVERY_EXCEPTIONS: readonly Exception[] = [
   { ...OFFLINE, routes: [...REBUILDS, DUMP, DATA_LOST] },
-  { ...OFFLINE, routes: [METADATA_LOST, CATCH_UP], trees: ['changed', 'new'] },
+  { ...OFFLINE, routes: [METADATA_LOST, CATCH_UP], trees: ['new'] },
+  { ...OFFLINE, routes: [METADATA_LOST, CATCH_UP], trees: ['changed'],
+    files: new RegExp(UNTOUCHED_EXCLUDED.source + RELEASABLE.source) },
 
   {
     ...NEW_HANDLE,
@@ -83,7 +88,8 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
     manual: ['limits.md', 'A rebuild changes the inode numbers, so NFS file handles become stale'],
     plan: 'All NFS file handles become stale',
   },
-  { ...NEW_HANDLE, routes: ROLL_FORWARDS, trees: ['changed', 'new'] },
+  { ...NEW_HANDLE, routes: ROLL_FORWARDS, trees: ['new'] },
+  { ...NEW_HANDLE, routes: ROLL_FORWARDS, trees: ['changed'], files: UNTOUCHED_EXCLUDED },
   { ...NEW_HANDLE, routes: [DATA_LOST], files: OUTDATED, trees: ['changed'] },
   { ...NEW_HANDLE, routes: [REPAIR], files: /^in-one-leaf\//, trees: ['new'] },
 
@@ -95,13 +101,15 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
     becomes: 'earlier', report: LOSS },
   { ...NO_COPY, routes: LOSSY, files: /\/log\.gz$/, trees: ['changed'], aspects: EXISTENCE,
     becomes: NONE, report: LOSS },
-  { ...NO_COPY, routes: [...REBUILDS, DUMP, DATA_LOST], files: /^no-copies\//,
-    aspects: EXISTENCE, becomes: NONE },
-  { ...NO_COPY, routes: [METADATA_LOST, CATCH_UP], files: /^no-copies\//, trees: ['new'],
-    aspects: EXISTENCE, becomes: NONE },
+  ...[{ files: /^no-copies\/scratch$/ }, { files: /^no-copies\/flagged$/, report: LOSS }]
+    .map((row) => ({ ...NO_COPY, ...row, aspects: EXISTENCE, becomes: NONE }))
+    .flatMap((row): Exception[] => [
+      { ...row, routes: [...REBUILDS, DUMP, DATA_LOST] },
+      { ...row, routes: [METADATA_LOST, CATCH_UP], trees: ['new'] },
+    ]),
 
   { ...STALE_JOURNAL, files: /-journal\/app\.db-wal$/, aspects: EXISTENCE, becomes: NONE,
-    report: LOSS },
+    report: /^loss.*quarantine\// },
   { ...STALE_JOURNAL, files: /^newer-journal$/, aspects: /^state$/, becomes: 'ok 200 rows' },
   { ...STALE_JOURNAL, files: /^older-journal$/, aspects: /^state$/, becomes: 'ok 1400 rows' },
 
@@ -146,7 +154,7 @@ const RESTORE_EXCEPTIONS: readonly Exception[] = [
       + 'file in the destination was written after the restored version.'],
   },
   {
-    routes: ['restore --released'],
+    routes: IN_PLACE,
     aspects: /^crtime$/,
     becomes: /^\d/,
     manual: ['restore.md', 'A restored file has a new creation time.'],
@@ -159,6 +167,13 @@ const RESTORE_EXCEPTIONS: readonly Exception[] = [
   },
 ];
 
+const NOT_IN_VIEW = {
+  routes: VIEWS,
+  aspects: /^(contents|holes|state)$/,
+  becomes: /^(ENODATA|unreadable)$/,
+  manual: ['history.md', 'That version has no consistent copy'],
+} as const;
+
 const VIEW_EXCEPTIONS: readonly Exception[] = [
   {
     routes: VIEWS,
@@ -167,13 +182,10 @@ const VIEW_EXCEPTIONS: readonly Exception[] = [
     manual: ['history.md',
       'The view shows no hidden xattrs, project ids, retention flags or creation times.'],
   },
-  {
-    routes: VIEWS,
-    files: either(OUTDATED, OUTDATED_JOURNAL, NEVER_COPIED, /-journal$/),
-    aspects: /^(contents|holes|state)$/,
-    becomes: /^(ENODATA|unreadable)$/,
-    manual: ['history.md', 'That version has no consistent copy'],
-  },
+  { ...NOT_IN_VIEW, files: NEVER_COPIED },
+  { ...NOT_IN_VIEW, files: either(OUTDATED, OUTDATED_JOURNAL, /-journal$/), trees: ['changed'] },
+  { ...NOT_IN_VIEW, site: 'tape', files: /-journal$/, aspects: /^state$/,
+    manual: ['history.md', 'The view reads no file from tape'] },
   {
     routes: VIEWS,
     files: /^conflicts\//,

@@ -110,8 +110,16 @@ export const KINDS: readonly Kind[] = [
   {
     name: 'holes',
     create: `put sparse; truncate -s 40M sparse; append sparse; truncate -s 1M hollow
-      put punched 300000; fallocate -p -o 8192 -l 200000 punched`,
+      put punched 300000; fallocate -p -o 8192 -l 200000 punched
+      put preallocated; fallocate -n -l 1M preallocated`,
     change: 'fallocate -p -o 0 -l 4096 punched; append sparse',
+  },
+  {
+    name: 'copies',
+    create: 'files kept appended',
+    change: 'append appended',
+    observeVolume: String.raw`scoutfs archive ls */copies |
+      sed -nE 's|^[a-z]+ +([a-z]+) .*B +([a-z,]+) +([a-z]+/copies/[a-z]+)$|\3\t\1 on \2|p'`,
   },
   {
     name: 'released-files',
@@ -262,7 +270,9 @@ export const KINDS: readonly Kind[] = [
     // The route `repair` loses these files. The padding keeps other inodes out of their btree leaf.
     name: 'in-one-leaf',
     rules: [{ match: 'never-released', more: 'release: never' }],
-    create: `pad() { for f in $1{1..3}; do : >$f; tag $f user.pad $(printf %030000d 0); done; }
+    create: `pad() {
+        for f in $1{1..3}; do : >$f; tag $f scoutfs.hide.pad $(printf %030000d 0); done
+      }
       pad before; files plain sparse pinned never-released immutable; ln -s plain symlink; pad after
       for f in plain sparse pinned never-released immutable symlink; do
         tag $f trusted.marker $TREE-marker; tag $f scoutfs.hide.note 1
@@ -277,7 +287,8 @@ export const KINDS: readonly Kind[] = [
     change: 'echo second >thesis; rm deleted',
     works: `as 2001 scoutfs archive restore deleted; rm deleted
       as 2001 scoutfs archive restore --at $EARLIER thesis --to old; grep -x first old; rm old
-      prints '^first$|No medium found' as 2001 cat $VIEW/$EARLIER/$TREE/$KIND/thesis
+      want='^first$'; [ ! -d /scratch/tape ] || want='No medium found'
+      prints "$want" as 2001 cat $VIEW/$EARLIER/$TREE/$KIND/thesis
       prints 'Permission denied' as 2002 cat $VIEW/$EARLIER/$TREE/$KIND/thesis`,
   },
   {
@@ -285,7 +296,8 @@ export const KINDS: readonly Kind[] = [
     create: 'put secret',
     // On tape, the data remains, and the command therefore exits with 1.
     change: `rm secret
-      scoutfs archive purge --confirm secret || [ -d /scratch/tape ]`,
+      want=0; [ ! -d /scratch/tape ] || want=1
+      exits $want scoutfs archive purge --confirm secret`,
     works: 'exits 1 scoutfs archive restore --at $EARLIER secret; [ ! -e secret ]',
   },
   {

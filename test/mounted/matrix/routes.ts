@@ -19,7 +19,7 @@ export interface Recovery {
   plan: string;
   /** What the manual asks for after the recovery. */
   afterwards?: string;
-  /** The routes that follow when the site has lived on. Only the last one is a recovery. */
+  /** The routes that follow when the site has lived on, if any. The last one is a recovery. */
   then: string[];
   /** In CI, this route is only the second recovery of another one. */
   beginsNightly?: true;
@@ -79,6 +79,12 @@ export const RECOVERIES: readonly Recovery[] = [
     then: ['rollback, keeping the state'],
   },
   {
+    name: 'system disk lost',
+    disaster: 'lose_host',
+    plan: 'The metadata is consistent',
+    then: [],
+  },
+  {
     name: 'data device lost',
     disaster: 'blank data',
     plan: 'The data device is lost',
@@ -115,6 +121,9 @@ export const RECOVERIES: readonly Recovery[] = [
   },
 ];
 
+const DELETE_TREES = `cd $DIR; trees=$(ls); chattr -i */immutable-files/* */*/immutable
+  rm -r $trees; once`;
+
 export const COPIES: readonly Copy[] = [
   {
     name: 'restore to another file system',
@@ -122,9 +131,13 @@ export const COPIES: readonly Copy[] = [
     root: '/scratch/restored',
   },
   {
+    name: 'restore in place',
+    run: `${DELETE_TREES}; exits 1 scoutfs archive restore --at $LATEST $trees`,
+    root: DIR,
+  },
+  {
     name: 'restore --released',
-    run: `cd $DIR; trees=$(ls); chattr -i */immutable-files/* */*/immutable
-      rm -r $trees; once
+    run: `${DELETE_TREES}
       exits 1 scoutfs archive restore --released --at $LATEST $trees
       scoutfs archive ls --offline $NEW/contents/kept | grep kept`,
     root: DIR,
@@ -133,13 +146,13 @@ export const COPIES: readonly Copy[] = [
     name: 'view',
     run: 'mount_view',
     root: '/mnt/view/latest',
-    end: 'umount $VIEW',
+    end: 'unmount_view',
   },
   {
     name: "users' view",
     run: 'mount_view --users',
     root: '/mnt/view/latest',
-    end: 'umount $VIEW',
+    end: 'unmount_view',
   },
 ];
 

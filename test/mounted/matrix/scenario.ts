@@ -38,6 +38,11 @@ const SAVE = `cd /.layers; find etc usr var backup ! -type c >/scratch/list
 
 const FINGERPRINT = 'fingerprint /backup /etc/scoutfs /etc/fstab /scratch/{meta,data}';
 
+const CHECK = 'scoutfs check -q /dev/meta /dev/data';
+
+const FIND_QUARANTINED = String.raw`
+  for path in $(grep -aoP '\.scoutfs-archive/quarantine/\d+' $REPORT); do [ -s $DIR/$path ]; done`;
+
 function rowOf<T extends { name: string }>(table: readonly T[], name: string): T {
   const row = table.find((each) => each.name === name);
   if (row === undefined) throw new Error(`no row has the name "${name}"`);
@@ -70,6 +75,7 @@ function strike(life: Life, { attack, disaster }: Recovery, { clients }: Memory)
   }
 
   life.shell.must('stop');
+  life.attempt('the check before the disaster', CHECK);
   life.attempt('the disaster', disaster);
 }
 
@@ -77,7 +83,7 @@ function strike(life: Life, { attack, disaster }: Recovery, { clients }: Memory)
 function useSite(life: Life, { changedTree }: Memory): void {
   life.shell.must('start_agent; mount_view --users');
   life.runPhase('works', changedTree);
-  life.shell.must('umount $VIEW; stop_agent');
+  life.shell.must('unmount_view; stop_agent');
 }
 
 async function recover(life: Life, route: Recovery, memory: Memory, after: string | null):
@@ -98,6 +104,7 @@ Promise<Facts> {
 
   // Quarantined files count towards quotas until the administrator deletes them.
   shell.must('start');
+  life.attempt('finding the quarantined files', FIND_QUARANTINED);
   life.attempt('deleting the quarantine', 'rm -rf $DIR/.scoutfs-archive/quarantine');
   life.attempt('the steps after the recovery', route.afterwards ?? '');
 
@@ -144,8 +151,16 @@ async function follow(life: Life, name: string, memory: Memory): Promise<void> {
   }
 
   const first = rowOf(RECOVERIES, name);
-  const second = rowOf(RECOVERIES, first.then.at(-1) ?? '');
   const facts = await recover(life, first, memory, null);
+  if (first.then.length > 0) await recoverAgain(life, first, facts, memory);
+
+  life.shell.must(`stop; ${CHECK}`);
+}
+
+async function recoverAgain(life: Life, first: Recovery, facts: Facts, memory: Memory):
+Promise<void> {
+  const { name } = first;
+  const second = rowOf(RECOVERIES, first.then.at(-1) ?? '');
 
   // What the first disaster has spared must not be at risk in the second.
   life.shell.must('scoutfs archive copy $DIR');
@@ -154,8 +169,6 @@ async function follow(life: Life, name: string, memory: Memory): Promise<void> {
   setVariables(life, later);
   for (const each of first.then.slice(0, -1)) await copy(life, rowOf(COPIES, each), later, name);
   await recover(life, second, later, name);
-
-  life.shell.must('stop; scoutfs check -q /dev/meta /dev/data');
 }
 
 ifProgram(import.meta.url, async () => {

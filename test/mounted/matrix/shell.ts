@@ -81,6 +81,7 @@ doctor_advises_recover() {
 
 # Arguments: a process id, and a command that succeeds when that process is ready.
 await() { until "${'$'}{@:2}"; do kill -0 $1; sleep 0.05; done; }
+await_exit() { for pid; do while kill -0 $pid 2>/dev/null; do sleep 0.05; done; done; }
 start_agent() {
   rm -f /run/scoutfs/.agents/*
   for each in $(printf '%s\n' $DIR $WRITER | uniq); do
@@ -91,13 +92,15 @@ start_agent() {
 has_sockets() { [ $(ls /run/scoutfs/.agents 2>/dev/null | wc -l) -ge $1 ]; }
 stop_agent() {
   kill $(</scratch/agents)
-  for pid in $(</scratch/agents); do while kill -0 $pid 2>/dev/null; do sleep 0.05; done; done
+  await_exit $(</scratch/agents)
   rm /scratch/agents
 }
 mount_view() {
   mkdir -p $VIEW; scoutfs archive mount -p $DIR "$@" $VIEW >>/scratch/view.log 2>&1 &
-  await $! mountpoint -q $VIEW
+  echo $! >/scratch/view.pid; await $! mountpoint -q $VIEW
 }
+# The view's process can still have the volume open.
+unmount_view() { umount $VIEW; await_exit $(</scratch/view.pid); }
 `;
 
 export interface Ran {

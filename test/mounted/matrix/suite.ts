@@ -17,6 +17,7 @@ import type { Site } from './sites.js';
 
 const LOSSES_STATUS = 4;
 const FAULTS_SHOWN = 12;
+const FALSE_ALARM = /^failure|^loss.*\/contents\/kept/;
 const PROGRAMS = ['setfacl', 'setcap', 'chattr', 'python3'];
 
 export const skipWithoutMatrix = (): false | string =>
@@ -45,6 +46,8 @@ function checkOutcome(t: Test, site: Site, outcome: Outcome): void {
   checkNone(t, sentences.filter((sentence) => !oneLine(recovery.plan).includes(sentence)),
     `${title}: the plan names the route and each exception`);
   checkNone(t, recovery.misdirected, `${title}: no handle opens another file`);
+  checkNone(t, recovery.report.split('\n').filter((line) => FALSE_ALARM.test(line)),
+    `${title}: the report has no failure, and no loss of an untouched file`);
   t.equal(recovery.status, /^loss/m.test(recovery.report) ? LOSSES_STATUS : site.recoveredStatus,
     `${title}: the exit status agrees with the report`);
 }
