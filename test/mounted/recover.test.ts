@@ -80,6 +80,16 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     recover 0 -n $KIT --meta /dev/meta --data /dev/newdata $DIR; omits 'makes no copies'`);
 });
 
+t.test('the note omits a loss whose rule in the dump made no copies', { skip }, async (t) => {
+  passes(t, String.raw`
+    echo 'targets: {near: {folder: /backup/near}}
+rules: [{match: "*.out", larger: 1K, copies: []}, {copies: [near], after: 1d}]' >policy
+    TARGETS="--policy policy"; create
+    seq 1000 | tee $DIR/large.out >$DIR/shrunk.out; scoutfs archive run --once -p $DIR; dump
+    seq 10 >$DIR/shrunk.out; scoutfs archive run --once -p $DIR
+    recover 4 --drill $KIT; says '^loss: shrunk.out: '; says 'gives up the data of 1 file '`);
+});
+
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {
   passes(t, String.raw`
     create; manifest >/scratch/manifest

@@ -31,6 +31,8 @@ export class LossReport {
   hasFailures = false;
   /** The files that are lost because their rule makes no copies. They get one note. */
   exempt = new InoBitmap();
+  /** The note leaves these out: a dump can have a file under another rule than the catalogue. */
+  lost = new InoBitmap();
   private readonly remembered = new Set<string>();
   private printedLines = 0;
 
@@ -68,13 +70,16 @@ export class LossReport {
 
   /** Call it after the last step that counts them. */
   noteExempt(): void {
-    if (this.exempt.size > 0) this.add('note', exemptNote(this.exempt.size));
+    let count = 0;
+    for (const ino of this.exempt) if (!this.lost.has(ino)) count++;
+    if (count > 0) this.add('note', exemptNote(count));
   }
 
   /** For a report that is only printed, when its recovery starts again. */
   clear(): void {
     this.remembered.clear();
     this.exempt = new InoBitmap();
+    this.lost = new InoBitmap();
     this.hasLosses = false;
     this.hasFailures = false;
   }
