@@ -137,12 +137,26 @@ void t.test('resolve changes nothing until both sides are safe', async (t) => {
   t.ok((await s.read('a')).equals(bytesOf('a')));
 });
 
-void t.test('resolve refuses a kept copy whose record is lost', async (t) => {
+async function withoutKeptRecord(): Promise<Scene> {
   const s = await archived(ONE + ON_DEMAND);
   corruptBlock(s, 'a');
   await verifyFile(s, 'a');
   await s.once();
   s.mount.setXattr('a', 'scoutfs.hide.arc.1', null);
+  return s;
+}
+
+void t.test('resolve takes the lost record of a kept copy from the catalogue', async (t) => {
+  const s = await withoutKeptRecord();
+  t.ok(await resolve(s, 'copy'));
+
+  s.agent();
+  t.strictSame(await s.read('a'), bytesOf('a'));
+});
+
+void t.test('resolve refuses a kept copy whose record the catalogue has lost too', async (t) => {
+  const s = await withoutKeptRecord();
+  await s.once();
   await t.rejects(resolve(s, 'copy'), /--keep disk/);
   t.ok(await resolve(s, 'disk'));
 });
