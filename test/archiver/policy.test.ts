@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import t from 'tap';
 import { featuresOf } from '../../host/archiver/policy/agent_version.js';
 import type { FileFacts, Policy } from '../../host/archiver/policy/policy.js';
-import { compileRules, verifyOnlineOf } from '../../host/archiver/policy/policy.js';
+import { IS_DEFAULT_RULE, compileRules, verifyOnlineOf } from '../../host/archiver/policy/policy.js';
 import { POLICY_BYTES_MAX, parsePolicy } from '../../host/archiver/policy/parser.js';
 import { parseBytes, parseDuration, parseFraction } from '../../host/archiver/policy/values.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -66,7 +66,7 @@ t.test('the full example', async (t) => {
 
 t.test('defaults and short forms', async (t) => {
   t.strictSame({ ...parse(TWO), targets: [] },
-    { ...parse(EXAMPLE), targets: [], rules: [{ copies: ['a', 'b'], release: true }] });
+    { ...parse(EXAMPLE), targets: [], rules: [{ copies: ['a', 'b'], release: true, [IS_DEFAULT_RULE]: true }] });
   t.equal(parse(`${TWO}release: {high: 50%}`).release.low, 0.4);
   t.equal(parse(`${TWO}after: 0s`).afterMs, 0);
   t.equal(parse(`${TWO}keep: Never`).keepMs, null);

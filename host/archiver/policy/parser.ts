@@ -8,7 +8,7 @@
  */
 import { globMatcher } from './glob.js';
 import type { Policy, Rule, VerifyOnline } from './policy.js';
-import { verifyOnlineOf } from './policy.js';
+import { IS_DEFAULT_RULE, verifyOnlineOf } from './policy.js';
 import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './targets.js';
 import { parseSwitch, parseUsers } from './users.js';
 import { nearest, parseBytes, parseFraction, parseRate } from './values.js';
@@ -104,7 +104,7 @@ function parseRule(value: Value, targets: readonly string[], isLast: boolean): R
 }
 
 function parseRules(section: Value | undefined, targets: string[]): Rule[] {
-  if (section === undefined) return [{ copies: targets, release: true }];
+  if (section === undefined) return [{ copies: targets, release: true, [IS_DEFAULT_RULE]: true }];
   const items = section.items('a rule');
   if (items.length === 0) throw section.error('rules must have at least one entry');
   return items.map((item, i) => parseRule(item, targets, i === items.length - 1));

@@ -103,6 +103,9 @@ export interface CommandSpec extends CommonSpec {
 
 export type TargetSpec = FolderSpec | S3Spec | CommandSpec;
 
+/** Marks the rule of a policy without `rules`. JSON omits it, so that the policy's id is stable. */
+export const IS_DEFAULT_RULE = Symbol('default rule');
+
 /** A file must meet every condition that is present. A list is met by any of its entries. */
 export interface Rule {
   /** Glob patterns for the whole path, relative to the root of the volume. */
@@ -120,6 +123,8 @@ export interface Rule {
   release: boolean;
   /** Replaces the policy's. Absent without the key. Read it with `delays.ts`. */
   afterMs?: number;
+  /** Nobody has chosen the order of its `copies`. */
+  [IS_DEFAULT_RULE]?: true;
 }
 
 /** The periodic comparison of online data with the SHA-256 in its record. */
@@ -228,6 +233,18 @@ export function compileRules(policy: Policy): (file: FileFacts) => Placement {
     return { rules: [...indexes].sort((a, b) => a - b), copies,
       release: copies.length > 0 && rules.every((rule) => rule.release) };
   };
+}
+
+/**
+ * The names of all targets, in the order in which a container is read from them: as its rule lists
+ * them, and else directories first, because other targets tend to be slower and may be billed.
+ */
+export function recallOrder({ rules, targets }: Policy, wants: readonly string[]): string[] {
+  // A container does not know its rule, but rules with the same targets rarely differ in order.
+  const rule = rules.find(({ copies, [IS_DEFAULT_RULE]: isDefault }) => isDefault !== true &&
+    copies.length === wants.length && copies.every((name) => wants.includes(name)));
+  const directories = targets.filter(({ kind }) => kind === 'folder');
+  return [...rule?.copies ?? [], ...[...directories, ...targets].map(({ name }) => name)];
 }
 
 export function locationOf(spec: TargetSpec): string {
