@@ -1,5 +1,7 @@
 /** Revision lines, outdated policy files, the lock of a change, and the printed differences. */
+import { writeFileSync } from 'node:fs';
 import t from 'tap';
+import { readPolicyFile } from '../../host/admin/archive/policy_file.js';
 import { withPolicyLock } from '../../host/archiver/commands/policy_lock.js';
 import { isOutdated, recordSource } from '../../host/archiver/commands/policy_sources.js';
 import { checkPolicyChange, readPolicy, storePolicy }
@@ -11,6 +13,7 @@ import { STATE } from '../../host/archiver/state/keys.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { randomFrom } from '../../host/env/random.js';
 import { seeded } from '../lib/core.js';
+import { tempDir } from '../lib/shared.js';
 import { KEYS } from './codec_rig.js';
 import { ONE, Scene, TWO } from './scene.js';
 
@@ -66,6 +69,20 @@ void t.test('another volume accepts a file only if it has the same policy', asyn
   const { policy } = fileOf(`${ONE}after: 1h`);
   t.notOk(await (await Scene.start(ONE)).with((ctx) => isOutdated(ctx, policy, origin)));
   t.ok(await (await Scene.start(TWO)).with((ctx) => isOutdated(ctx, policy, origin)));
+});
+
+void t.test('a long line of # is scanned in linear time', async (t) => {
+  // A quadratic search of this line would take hours.
+  t.equal(readOrigin('#'.repeat(4_000_000), 'f'), null);
+  t.throws(() => readOrigin(`a: ${'#'.repeat(9)} -scoutfs-revision`, 'f'), /line is damaged/);
+});
+
+void t.test('the size of a policy file is checked first', async (t) => {
+  const { dir, remove } = tempDir('policy');
+  t.teardown(remove);
+  const path = `${dir}/policy`;
+  writeFileSync(path, `# scoutfs-revision: damaged\n${'#'.repeat(300_000)}`);
+  t.throws(() => readPolicyFile(path), /larger than 256 KiB/);
 });
 
 void t.test('a revision line is understood or refused', async (t) => {

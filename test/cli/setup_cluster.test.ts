@@ -63,6 +63,12 @@ t.test('the join file', async (t) => {
   for (const damaged of [text.slice(0, -2), text.slice(0, -100), text.replace('eyJ', 'eyK')]) {
     t.throws(() => decodeJoinFile(damaged, 'f'), /f is incomplete or has been changed: copy/);
   }
+  const wrong = [...Object.keys(file).map((key) => ({ [key]: undefined })), { options: [1] },
+    { hosts: ['a'] }, { newerOptions: 1 }, { directories: [null] }];
+  for (const fields of wrong) {
+    t.throws(() => decodeJoinFile(encodeJoinFile(Object.assign({ ...file }, fields)), 'f'),
+      /f has missing or bad fields: copy/, Object.keys(fields).join());
+  }
   t.throws(() => decodeJoinFile('', 'f'), /f is not a join file/);
   t.throws(() => decodeJoinFile('[policy]\n', 'f'), /is a recovery kit/);
   t.throws(() => decodeJoinFile(text.replace('file 1', 'file 2'), 'f'), /upgrade scoutfs/);

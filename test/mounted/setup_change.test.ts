@@ -99,6 +99,7 @@ t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
 
     keys NEW ' a/'
     setup 3 --s3-keys NEW $DIR; says 'far2 keeps its own keys'; says 'new keys for far[.] Revoke'
+    omits Format
     omits dummy-secret; grep -q dummy-secret-NEW $KIT; grep far2.keys sums | sha256sum --check
 
     rm grants/OLD; : >requests

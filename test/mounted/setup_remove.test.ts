@@ -34,7 +34,8 @@ t.test('the host is as before, and the volume comes back', { skip }, async (t) =
 
     # The run fails after the unmount, the line in fstab and the mount point.
     sed -i "1a #/dev/earlier $DIR scoutfs metadev_path=/dev/earlier-meta" /etc/fstab
-    mount --bind -o ro /root /root; setup 1 --remove $DIR; umount /root; absent $DIR
+    mkdir $DIR-history
+    mount --bind -o ro /root /root; setup 1 --remove $DIR; umount /root; absent $DIR $DIR-history
     setup 0 --remove $DIR; grep '^  .* cp ' out >back; scoutfs install-helpers --remove >/dev/null
     files | grep -vE '\.removed-|/dumps/|/var/log/' | diff before -
     secrets $CONFIG.removed-*/{*.age,*.key,*.yaml} /root/*.removed-*.kit | diff keys -

@@ -5,8 +5,8 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readOrigin,
-  readPolicy, unmaintainedLimits, withoutRevisionLine,
+  MARKER_KEY, POLICY_BYTES_MAX, State, checkPolicySize, keyFileWarnings, parsePolicy,
+  policyWarnings, readOrigin, readPolicy, unmaintainedLimits, withoutRevisionLine,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
@@ -34,6 +34,7 @@ export function readPolicyFile(path: string): PolicyFile {
     throw errnoError(errno, `cannot read the policy '${printable(path)}': ${strerrorNr(errno)}`);
   }
 
+  checkPolicySize(bytes, printable(path));
   const text = decodeSavedText(bytes);
   if (isKit(text)) {
     throw errnoError('EINVAL', `${printable(path)} is a recovery kit; give a policy file, or `

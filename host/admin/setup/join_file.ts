@@ -12,12 +12,15 @@
  *   - no error quotes its contents
  */
 import { hash } from 'node:crypto';
+import type { Fields } from '../../observe/archive/stored.js';
+import { countOf, decodeJson, fieldsOf, listOf, textOf } from '../../observe/archive/stored.js';
 import { isKit } from '../kit/kit_format.js';
 import type { Devices } from './plan.js';
 import { refuse } from './plan.js';
 import type { DirectoryIdentity } from './shared_targets.js';
 
 const FORMAT = '1';
+const TEXT_FIELDS = ['fsid', 'dir', 'meta', 'data', 'clusterKey', 'fenceTable', 'kit'];
 const COMMENT = `# Copy this file to another host, and run there: scoutfs setup --join FILE
 # It has the keys of the cluster and the archive, and the passwords of the fence devices.
 # It does not replace the recovery kit.`;
@@ -47,6 +50,14 @@ export function encodeJoinFile(file: JoinFile): string {
     + `sha256: ${hash('sha256', payload)}\n`;
 }
 
+function checkFields(file: Fields): void {
+  const { options, newerOptions = [], hosts, directories = [] } = file;
+  for (const key of TEXT_FIELDS) textOf(file[key], key);
+  for (const option of [...listOf(options, ''), ...listOf(newerOptions, '')]) textOf(option, '');
+  for (const host of listOf(hosts, '')) countOf(host, '');
+  for (const directory of listOf(directories, '')) textOf(fieldsOf(directory, '')['folder'], '');
+}
+
 export function decodeJoinFile(text: string, path: string): JoinFile {
   const [, format, body = ''] = /scoutfs\s+join\s+file\s+(\d+)(.*)/s.exec(text) ?? [];
   if (format === undefined) {
@@ -59,5 +70,12 @@ export function decodeJoinFile(text: string, path: string): JoinFile {
   if (!checksum.startsWith(hash('sha256', payload))) {
     refuse(`the join file ${path} is incomplete or has been changed: copy it from a member again`);
   }
-  return JSON.parse(Buffer.from(payload, 'base64').toString()) as JoinFile;
+
+  try {
+    const file = decodeJson(Buffer.from(payload, 'base64'), path);
+    checkFields(file);
+    return file as unknown as JoinFile;
+  } catch {
+    return refuse(`the join file ${path} has missing or bad fields: copy it from a member again`);
+  }
 }

@@ -10,7 +10,7 @@
  *   - what volumes share stays until the host's last one is removed
  */
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { mountOn } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { namesSafe, readSafe } from '../../env/os/proc.js';
@@ -79,6 +79,16 @@ function fstabStep(s: Setup, lines: readonly string[]): Step {
       createFile(stagingPath(s.configDir, FSTAB_RECORD), encodePath(`${lines.join('\n')}\n`));
       replaceFstab(fstabLines().filter((line) => entryOf(line, s.dir) === undefined).join('\n'));
     } };
+}
+
+/** The history service creates this directory, unless it is another file system's mount point. */
+function historyDirSteps({ dir }: Setup, fstab: readonly FstabEntry[]): Step[] {
+  const path = `${dir}-history`;
+  if (!namesSafe(dirname(dir)).includes(basename(path))) return [];
+  if (fstab.some((entry) => entry.dir === path)) return [];
+
+  return [{ name: 'history_dir', isDone: false, run: () => { removeIfEmpty(path); },
+    text: `Remove the directory ${path} if it is empty` }];
 }
 
 /** Without the setup record, which goes last. A trial copy shares the record of the drills. */
@@ -241,6 +251,7 @@ export async function planRemoval(s: Setup): Promise<Removal> {
     unmountStep(s),
     ...await volumeUnitSteps(s, devices?.meta ?? null,
       otherLines.filter((e) => e.isScoutfs).map(metaDeviceOf)),
+    ...historyDirSteps(s, fstab),
     fstabStep(s, lines),
     ...isReused ? [] : [mountPoint],
     ...shared,

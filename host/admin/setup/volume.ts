@@ -326,7 +326,8 @@ Promise<VolumePlan> {
   if (existing === null) checkNotMoved(s, fstab);
 
   const examined = new Map<string, Examined>();
-  let text = `Format ${d.meta} for metadata and ${d.data} for data`;
+  let text = existing === null ? `Format ${d.meta} for metadata and ${d.data} for data`
+    : `Keep the existing volume on ${d.meta} and ${d.data}`;
   for (const path of existing === null ? [d.meta, d.data] : []) {
     // A name in the mount point's own line can lead to another disk after a reboot.
     checkNoOtherUse(s, path, fstab);

@@ -157,11 +157,15 @@ function parseRecall(value: Value): 'whole' | 'range' {
     'whole or range');
 }
 
+/** @throws BAD_POLICY */
+export function checkPolicySize(bytes: Uint8Array, fileName: string): void {
+  if (bytes.length <= POLICY_BYTES_MAX) return;
+  throw policyError(fileName, `larger than ${POLICY_BYTES_MAX / 1024} KiB; is this the policy?`);
+}
+
 /** @param fileName appears in errors @throws BAD_POLICY */
 export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
-  if (bytes.length > POLICY_BYTES_MAX) {
-    throw policyError(fileName, `larger than ${POLICY_BYTES_MAX / 1024} KiB; is this the policy?`);
-  }
+  checkPolicySize(bytes, fileName);
   const root = readYaml(bytes, fileName);
   const f = root.fields(['targets', 'rules', 'after', 'max_delay', 'release', 'keep', 'quotas',
     'verify_online', 'rescan', 'users', 'recall']);

@@ -18,7 +18,8 @@ import { policyError } from './yaml.js';
 const COPY_BYTES = 6;
 const CHECK_CHARS = 4;
 const TOKEN = /(?<![\w-])([0-9a-f]{8})-([0-9a-f]{12})-([0-9a-f]{4})(?![\w-])/;
-const LABEL = /^\W*scoutfs-revision\s*:|#\W*scoutfs-revision/;
+/** Only the last `#` of a run starts a match, which keeps the search linear. */
+const LABEL = /^\W*scoutfs-revision\s*:|#[^\w#]*scoutfs-revision/;
 const COMMENT = /(?:^\p{Cf}*|\s)#.*/u;
 
 /** The first lines of the policy.yaml that `setup` wrote before files had revisions. */
