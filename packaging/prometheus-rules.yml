@@ -206,6 +206,14 @@ groups:
           summary: 'The archive of volume {{ $labels.fsid }} has files that a recovery has left out'
           description: 'Nothing old expires until you decide. scoutfs archive status shows how.'
 
+      - alert: ScoutfsArchiveRepeatedCopies
+        expr: sum by (fsid) (scoutfs_archive_repeated_bytes) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Files of volume {{ $labels.fsid }} change so often that their versions will take {{ $value | humanize1024 }}B on each of their targets'
+          description: 'The log of the agent names them. A rule with a longer `after` copies them less often, but a disaster then loses more of their changes.'
+
       - alert: ScoutfsArchiveKitOutdated
         expr: max by (fsid) (scoutfs_archive_kit_outdated) > 0
         for: 15m
