@@ -2,7 +2,7 @@
 # A command target for `scoutfs archive` that keeps its objects in a directory. Use it as a
 # template for tape or any other storage. SCOUTFS_TARGET is the name of the target in the policy.
 #
-# Exit status: 0 done, 66 no such key, 73 full, 75 try later, 64 unknown verb.
+# Exit status: 0 done, 66 no such key, 73 full, 75 try later, 77 access denied, 64 unknown verb.
 set -u
 umask 077
 cd "${STORE_ROOT:-/srv/archive}/$SCOUTFS_TARGET" || exit 75
@@ -17,7 +17,11 @@ case $verb in
     rm -f "$partial"
     exit 75 ;;
   get)
+    # A lack of permission must not look like a missing or corrupt object.
+    dir=$(dirname "$key")
+    [ -x "$dir" ] || [ ! -e "$dir" ] || exit 77
     [ -f "$key" ] || exit 66
+    [ -r "$key" ] || exit 77
     [ $# -eq 2 ] && exec cat "$key"
     exec dd if="$key" bs=1M iflag=skip_bytes,count_bytes skip="$3" count="$4" status=none ;;
   list)

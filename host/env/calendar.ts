@@ -22,3 +22,9 @@ export function parseDate(text: string): { ms: number; hasFraction: boolean } | 
 
 /** In UTC with milliseconds, so that `parseDate` returns exactly this time. */
 export const isoText = (ms: number): string => new Date(ms).toISOString();
+
+/** The date in UTC. */
+export const isoDay = (ms: number): string => isoText(ms).replace(/T.*/, '');
+
+/** A time from a server, in the format of HTTP or ISO 8601. NaN if it is neither. */
+export const serverTimeMs = (text = ''): number => Date.parse(text);

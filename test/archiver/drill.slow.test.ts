@@ -45,6 +45,8 @@ interface Options {
   perTarget?: number;
   /** The volume's backup serves as the dump. */
   hasDump?: boolean;
+  /** Of a lifecycle rule on every target. */
+  expiresMs?: number;
 }
 
 function chooseForBlankDevices(archive: ArchiveFacts, { atMs, hasDump = false }: Options):
@@ -82,6 +84,7 @@ async function drill(before: World, after = before, o: Options = {}): Promise<Dr
     const effects: Effects = { ...given, openTarget(spec) {
       const target = given.openTarget(spec);
       assert(target instanceof MemoryTarget);
+      target.expiresMs = o.expiresMs ?? null;
       target.onStep = async ({ op, key, phase }) => {
         if (!['get', 'list', 'stat', 'locate'].includes(op)) writes.push(`${op} ${key}`);
         if (phase === 'begin' && requests++ === point) show(after);
@@ -327,4 +330,9 @@ void t.test('a drill fails for a fork that the owner has not seen', async (t) =>
 
   world.regainTargets();
   t.match(await drill(world), { status: 1, text: /has forked/ });
+});
+
+void t.test('a drill fails with the date on which a lifecycle rule deletes data', async (t) => {
+  t.match(await drill(start, start, { expiresMs: Date.UTC(2099, 0, 31) }),
+    { status: 1, text: /lifecycle rule "r1" .* 2099-01-31/ });
 });

@@ -9,7 +9,7 @@ import type {
   Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetFailure, Upload,
 } from '../../host/archiver/targets/target.js';
 import {
-  TargetError, checkKey, checkPrefix, checkRange,
+  ExpiryError, TargetError, checkKey, checkPrefix, checkRange,
 } from '../../host/archiver/targets/target.js';
 import { recycle } from '../../host/env/pipeline.js';
 
@@ -41,6 +41,8 @@ export class MemoryTarget implements Target {
   corruptPuts = false;
   /** While set, gets deliver a flipped bit. */
   corruptGets = false;
+  /** While set, a lifecycle rule `r1` is announced for this time. */
+  expiresMs: number | null = null;
   capacityBytes = Infinity;
   /** The size of the chunks that `get` delivers. */
   chunkBytes = 64 * 1024;
@@ -123,6 +125,10 @@ export class MemoryTarget implements Target {
     await this.step('stat', key, 'begin');
     const { bytes, state } = this.find(key);
     return { size: bytes.length, state };
+  }
+
+  async checkExpiry(): Promise<void> {
+    if (this.expiresMs !== null) throw new ExpiryError(this.name, 'r1', this.expiresMs);
   }
 
   /** In descending order, so that a caller that relies on sorted listings fails. */

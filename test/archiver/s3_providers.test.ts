@@ -7,8 +7,9 @@ import t from 'tap';
 import { DAY_MS } from '../../host/archiver/tuning.js';
 import { realClock } from '../../host/env/clock.js';
 import { httpClient } from '../../host/env/http_client.js';
-import { outcome, targetOf } from './conformance.js';
+import { outcome, targetOf, toArray } from './conformance.js';
 import { LockedBucket } from './locked_bucket.js';
+import type { MockReply } from './mock_s3.js';
 import { errorReply } from './mock_s3.js';
 import { LARGE, setup } from './s3_rig.js';
 
@@ -130,4 +131,41 @@ t.test('an address that takes 600 ms to connect is not abandoned', async (t) => 
     client.close();
     t.strictSame(served.splice(0), ['127.0.0.1']);
   }
+});
+
+t.test('lifecycle rules that only one source shows', async (t) => {
+  const header = 'expiry-date="Sat, 31 Jan 2099 00:00:00 GMT", rule-id="old%20backups"';
+  const rules = (actions: string): MockReply => ({ status: 200, body: '<LifecycleConfiguration>'
+    + `<Rule><ID>old backups</ID><Status>Enabled</Status>${actions}</Rule></LifecycleConfiguration>` });
+  const check = async (configuration: MockReply, announced: RegExp): Promise<string> => {
+    const { s3, target } = await setup(t);
+    for (const key of ['c/1', 'c/2', 'n/1']) await target.put(key, [Buffer.from('x')]);
+    s3.fault = ({ query, key }, serve) => {
+      if (query.has('lifecycle')) return configuration;
+      const reply = serve();
+      const headers = { ...reply.headers, 'x-amz-expiration': header };
+      return announced.test(key) ? { ...reply, headers } : reply;
+    };
+    return outcome(target.checkExpiry?.('c/2') ?? Promise.resolve());
+  };
+  const [denied, nothing] = [errorReply(403, 'AccessDenied'), /^none/];
+  const transition = '<Transition><Days>1</Days><StorageClass>GLACIER</StorageClass></Transition>';
+  const harmless = rules(transition
+    + '<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>'
+    + '</AbortIncompleteMultipartUpload><NoncurrentVersionExpiration>'
+    + '<NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>');
+
+  t.equal(await check(denied, nothing), 'ok');
+  for (const keys of [/c\/1/, /c\/2/, /n\/1/]) {
+    t.match(await check(denied, keys), /"old backups" .* 2099-01-31/, `the header of ${keys}`);
+  }
+  t.equal(await check(harmless, /c\//), 'ok', 'Ceph announces a rule for noncurrent versions');
+  t.match(await check(rules(`${transition}<Expiration><Days>365</Days></Expiration>`), nothing),
+    /"old backups"/, 'MinIO announces no expiration before a transition');
+});
+
+t.test('a bucket in the host name, with path addressing', async (t) => {
+  const { s3, target } = await setup(t);
+  s3.fault = () => errorReply(404, 'NoSuchKey');
+  t.match(await outcome(toArray(target.list('n/'))), /^refused: .*'addressing: virtual'/);
 });

@@ -51,7 +51,8 @@ function ofMount(f: Facts, m: MountFacts): string[] {
   return [
     ...state, ...f.volumes.filter((v) => v.mounts.includes(m)).flatMap(ofDevices),
     ...when(mayHaveAgent && (report?.running !== true || report.volume === null), ...NEED_AGENT),
-    ...when(report?.targets.some(({ unprobed }) => unprobed) === true, 'archive targets'),
+    ...when(report?.targets.some(({ unprobed }) => unprobed) === true,
+      'archive targets', 'archive storage'),
     ...when(cluster?.members === null, 'members', 'fencing'),
     ...when(needsFencing(f) && hasFenceAgent(f.system) && !areDevicesTested(f), 'fence agent'),
     ...when((files.get('debug/volume') ?? '') === '', 'space', 'work left over', 'change feed'),

@@ -9,7 +9,7 @@
  *   - a failure is dropped only if a repetition passes, or the newest catalogue explains it
  */
 import type { Recovery, RecoveryEffects } from '../../archiver.js';
-import { FrozenCatalogue, listDumps, verifyParts } from '../../archiver.js';
+import { FrozenCatalogue, expiryProblems, listDumps, verifyParts } from '../../archiver.js';
 import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
 import { verifyTargets, verifyTree, withContextAt, withKitTargets } from '../operations/verify.js';
@@ -154,5 +154,8 @@ export async function runDrillChecks(run: DrillRun, perTarget: number | null): P
     // Each target alone must be enough.
     const { errors } = await verifyParts(await ctx.catalogue.list());
     for (const error of errors) run.report.add('failure', error);
+
+    const problems = await Promise.all(ctx.targets.all.map((each) => expiryProblems(ctx, each)));
+    for (const { message } of problems.flat()) run.report.add('failure', message);
   });
 }

@@ -211,7 +211,7 @@ export class Maintenance {
     for (let attempt = 1; ; attempt++) {
       const read = await readReplica(replica, this.d.archiveId, id);
       if (!verify || read instanceof Part || read.corrupt || read.needsKey === true ||
-        read.isLate === true || await readMarker(replica.target).catch(() => null) === null) {
+        read.isOfTarget || await readMarker(replica.target).catch(() => null) === null) {
         return read;
       }
       if (attempt === READ_ATTEMPTS) return { ...read, corrupt: true };

@@ -186,15 +186,15 @@ export function hasArchivedObjects(effects: TargetEffects, spec: TargetSpec): Pr
   });
 }
 
-/** Tests keys and write access, without claiming the targets. Nothing is written to a tape. */
+/** Tests keys, write access and lifecycle rules. It claims no target, and writes to no tape. */
 export async function testNewTargets(effects: TargetEffects, specs: readonly TargetSpec[]):
 Promise<void> {
   await checkLockable(effects, specs);
   for (const spec of specs) {
     await proveKeys(effects, spec);
     if (spec.sequential === true) continue;
-    await withTarget(effects, spec,
-      (target) => probeNewTarget(target, nowMs(effects.clock), effects.random));
+    await withTarget(effects, spec, (target) => probeNewTarget(target, nowMs(effects.clock),
+      effects.random, async (key) => target.checkExpiry?.(key)));
   }
 }
 
@@ -218,6 +218,11 @@ async function claim(effects: Effects, specs: readonly TargetSpec[], id: string)
       if (warning !== null) effects.log.warn(warning);
       // The catalogue needs listings, which a bucket's policy may forbid.
       await firstKey(target, PART_PREFIX);
+
+      // Only `setup` refuses it: scripts rely on the other commands to accept such a policy.
+      await target.checkExpiry?.().catch((e: unknown) => {
+        effects.log.warn(asScoutfsError(e).message);
+      });
     });
   }
 }

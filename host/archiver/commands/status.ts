@@ -51,7 +51,7 @@ import { estimateBacklog, nextChangeMs } from './status_backlog.js';
 import { CatalogueLag } from './status_catalogue.js';
 import type { Degraded } from './status_containers.js';
 import { DegradedContainers, countLostLedgers } from './status_containers.js';
-import { missingObjects } from './status_objects.js';
+import { expiryProblems, missingObjects } from './status_objects.js';
 import type { Totals } from './status_totals.js';
 import { TotalsReader } from './status_totals.js';
 
@@ -248,7 +248,8 @@ export class StatusReader {
     const up = targets.filter(({ reachable }) => reachable === true);
     const found = await missingObjects(ctx, up.map(({ name }) => ctx.targets.get(name)));
     for (const { name, problems } of up) {
-      problems.push(...found.filter(({ target }) => target === name));
+      problems.push(...found.filter(({ target }) => target === name),
+        ...await expiryProblems(ctx, ctx.targets.get(name)));
     }
   }
 

@@ -20,7 +20,7 @@ import type { LedgerEntry } from '../state/ledger_dirs.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { copyErrorOf, isBadObject } from '../store/objects.js';
-import { TargetError } from '../targets/target.js';
+import { ExpiryError, TargetError } from '../targets/target.js';
 
 /** The most ledgers that are read to find a copy on each target. */
 const LEDGERS_MAX = 256;
@@ -42,8 +42,9 @@ function missing(ctx: Context, { name, spec }: PooledTarget, what: string): Targ
     + `${sharing}put the object back, or if it is lost, run 'scoutfs archive verify'`);
 }
 
-function failedRequest(ctx: Context, name: string, { kind, message }: TargetError): TargetProblem {
-  return problemOf(ctx, name, kind === 'refused' ? kind : 'down', message);
+function failedRequest(ctx: Context, name: string, e: TargetError): TargetProblem {
+  if (e instanceof ExpiryError) return problemOf(ctx, name, 'unavailable', e.message);
+  return problemOf(ctx, name, e.kind === 'refused' ? e.kind : 'down', e.message);
 }
 
 /** @param errors those of a listing of several targets */
@@ -157,6 +158,13 @@ Promise<TargetProblem[]> {
     return found.length > 0 || old === undefined ? found : checkCopy(ctx, old.id, old.copy);
   }));
   return problems.flat();
+}
+
+export function expiryProblems(ctx: Context, target: PooledTarget): Promise<TargetProblem[]> {
+  return target.checkExpiry().then(() => [], (e: unknown) => {
+    if (!(e instanceof TargetError)) throw e;
+    return [failedRequest(ctx, target.name, e)];
+  });
 }
 
 /** @param targets those whose marker has just been read */

@@ -270,6 +270,11 @@ export class PooledTarget {
     if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
   }
 
+  async checkExpiry(key?: string): Promise<void> {
+    const check = this.raw.checkExpiry?.bind(this.raw);
+    if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
+  }
+
   async isCached(key: string): Promise<boolean | null> {
     return await this.raw.isCached?.(key) ?? null;
   }
@@ -479,13 +484,14 @@ export class PooledTarget {
     return [...this.unavailable.values()].map(({ problem }) => problem);
   }
 
-  private noteUnavailable({ message }: UnavailableError): void {
+  /** Reports a problem without making the readers of other objects back off. */
+  notice(kind: TargetProblem['kind'], message: string): void {
     const notices = this.notices();
     if (!this.unavailable.has(message) && notices.length === UNAVAILABLE_MAX) return;
     if (!this.unavailable.has(message)) this.log.warn(message);
     this.unavailable.set(message, {
       problem: this.unavailable.get(message)?.problem ?? { target: this.name, access: 'read',
-        kind: 'unavailable', message, since: nowMs(this.clock) },
+        kind, message, since: nowMs(this.clock) },
       untilMs: this.clock.monotonicMs() + UNAVAILABLE_MS,
     });
   }
@@ -535,7 +541,7 @@ export class PooledTarget {
   /** Records an error. One that is not a TargetError means that a read-back differed. */
   failed(access: Access, e: unknown): void {
     if (access === 'read' && e instanceof UnavailableError) {
-      this.noteUnavailable(e);
+      this.notice('unavailable', e.message);
       return;
     }
     const failure = failureOf(e);

@@ -144,7 +144,10 @@ export class Gatherer implements AsyncDisposable {
         facts.isOnlyForDeleted = await this.full.isUnneeded(ledger.id, this.needs as Needs);
         break;
       case 'successors':
-        facts.successors = await hasSuccessors(ctx, ledger, (id, copy) => this.verify(id, copy));
+        facts.successors = await hasSuccessors(ctx, ledger, (id, copy) =>
+          // A successor can be on another target, which may expire it.
+          ctx.targets.get(copy.target).checkExpiry(copy.key)
+            .then(() => this.verify(id, copy), () => 'unreachable'));
         break;
       case 'replacements':
         facts.replacements.set(question.target, await this.replacements(ledger, question.target,

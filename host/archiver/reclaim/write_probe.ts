@@ -32,11 +32,13 @@ function probeKey(nowMs: number, random: Random): string {
   return `${PREFIX}${nowMs}-${Buffer.from(random.bytes(4)).toString('hex')}`;
 }
 
-/** For a target that no archive has claimed. It may be append-only. @throws TargetError */
-export async function probeNewTarget(target: Target, nowMs: number, random: Random): Promise<void> {
+/** For an unclaimed target, which may be append-only. `check` runs while the object exists. */
+export async function probeNewTarget(target: Target, nowMs: number, random: Random,
+  check?: (key: string) => Promise<void>): Promise<void> {
   const key = probeKey(nowMs, random);
   await target.put(key, [BODY], { warm: true, sizeHint: BODY.length });
   try {
+    await check?.(key);
     let isListed = false;
     for await (const entry of target.list(PREFIX)) isListed ||= entry.key === key;
     if (isListed && BODY.equals(await collect(target.get(key), 2 * BODY.length))) return;

@@ -28,7 +28,7 @@ import {
 import { startPuts } from '../targets/fan_out.js';
 import type { Range, Receipt, Target } from '../targets/target.js';
 import {
-  NetworkReadError, TargetError, UnavailableError, UnlistedError, detailOf, failureOf,
+  ExpiryError, NetworkReadError, TargetError, UnavailableError, UnlistedError, detailOf, failureOf,
 } from '../targets/target.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
@@ -379,8 +379,10 @@ interface ProbeOptions {
   marksBad?: boolean;
   /** By default, those of the stored policy. */
   targets?: Store['targets'];
-  /** Called for a new copy that a network mount does not show. The result is `unreachable`. */
-  onUnlisted?: () => void;
+  /** Other data will be given up for the copy, so its storage must not be going to delete it. */
+  mustLast?: boolean;
+  /** Called if it expires, or is new and missing on a network mount. It is then `unreachable`. */
+  onDoubt?: (reason: string) => void;
 }
 
 /**
@@ -388,13 +390,15 @@ interface ProbeOptions {
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
 export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
-  { marksBad = true, targets = ctx.targets, onUnlisted }: ProbeOptions = {}): Promise<Health> {
+  { marksBad = true, targets = ctx.targets, mustLast = false, onDoubt }: ProbeOptions = {}):
+Promise<Health> {
   const target = targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
     const { size } = await target.io.stat(copy.key);
     if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
     await checkKeyFor(target, copy);
+    if (mustLast) await target.checkExpiry(copy.key);
     return copy.failing === undefined ? 'good' : 'unreachable';
   } catch (thrown) {
     ctx.stop.check();
@@ -403,7 +407,8 @@ export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
       if (marksBad) await markBad(ctx, id, copy, e);
       return 'bad';
     }
-    if (thrown instanceof UnlistedError) onUnlisted?.();
+    if (thrown instanceof UnlistedError) onDoubt?.(`${copy.target} does not show its new copy yet`);
+    if (thrown instanceof ExpiryError) onDoubt?.(thrown.message);
     if (failureOf(e) === null) throw e;
     target.failed('read', e);
     return 'unreachable';

@@ -105,7 +105,8 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
   let wasRead: boolean;
   try {
     wasRead = await target.withSlot(async (held) => {
-      const sizeOnly = held.io.cold || skipsRead;
+      // Only a read refutes a bad mark, and a cold object may have been thawed.
+      const sizeOnly = (held.io.cold && isReadable(copy)) || skipsRead;
       if (copy.assumed === true && !sizeOnly) {
         copy = await resolveAssumedHash(ctx, held, id, copy).catch((e: unknown) => {
           if (failureOf(e) !== 'cold') throw e;

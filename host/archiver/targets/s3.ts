@@ -9,6 +9,7 @@ import type { S3Request } from './s3_client.js';
 import { S3Client, S3Error, children, field } from './s3_client.js';
 import { S3Connections } from './s3_connections.js';
 import { S3Downloader } from './s3_download.js';
+import { S3Lifecycle } from './s3_lifecycle.js';
 import { listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
 import { NO_MULTIPART } from './s3_multipart.js';
 import { S3Uploader } from './s3_upload.js';
@@ -35,6 +36,7 @@ export class S3Target implements Target {
   readonly cold: boolean;
   readonly versions: S3Versions;
   protected readonly client: S3Client;
+  private readonly lifecycle: S3Lifecycle;
   private readonly uploader: S3Uploader;
   private readonly downloader: S3Downloader;
   /** Objects whose last read was refused as cold, although HEAD states that they are warm. */
@@ -47,6 +49,7 @@ export class S3Target implements Target {
     this.cold = COLD_CLASSES.has(spec.storageClass ?? '');
     this.client = new S3Client(spec, env);
     this.versions = new S3Versions(this.client);
+    this.lifecycle = new S3Lifecycle(this.client);
     const connections = (): S3Connections => new S3Connections(spec, env.io.pipeline);
     this.uploader = new S3Uploader(this.client, connections());
     this.downloader = new S3Downloader(this.client, connections(),
@@ -93,6 +96,10 @@ export class S3Target implements Target {
   async stat(key: string): Promise<ObjectStat> {
     const head = await this.head(key);
     return { size: Number(head.header('content-length')), state: this.stateOf(key, head) };
+  }
+
+  checkExpiry(key?: string): Promise<void> {
+    return this.lifecycle.check(key);
   }
 
   list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {

@@ -32,6 +32,8 @@ export interface S3Request extends Pick<HttpRequest, 'signal' | 'onProgress' | '
   query?: Record<string, string>;
   headers?: Record<string, string>;
   body?: readonly Uint8Array[];
+  /** Bypasses `route`: only a reply about the current version announces its expiry. */
+  isUnrouted?: true;
 }
 
 export class S3Error extends TargetError {
@@ -213,7 +215,7 @@ export class S3Client {
     if (request.body !== undefined && !(CHECKSUM_HEADER in headers)) {
       headers['Content-MD5'] = await this.digest('md5', request.body);
     }
-    const routed = await this.route?.(request) ?? request;
+    const routed = request.isUnrouted ? request : await this.route?.(request) ?? request;
     const keys = await this.keys();
     if (this.isClosed) throw new TargetError('down', this.spec.name, 'closed');
     const http = this.clients.get(this.ca) ?? this.env.io.httpClient(this.ca);
@@ -303,7 +305,9 @@ export class S3Client {
   private replyError(request: S3Request, response: HttpResponse, xml: XmlElement | null): S3Error {
     const { status } = response;
     const [code, message] = [field(xml, 'Code'), field(xml, 'Message')];
-    const kind = classify(request.method, status, code, message);
+    // The server has taken the first part of the path for an object's key.
+    const isMisaddressed = request.key === null && code === 'NoSuchKey';
+    const kind = isMisaddressed ? 'refused' : classify(request.method, status, code, message);
     if (kind === 'refused') this.cached = null;
     if (status === 403 || (status === 400 && /^$|Token/.test(code))) {
       this.credentials.noteRefusal(code);
@@ -314,6 +318,7 @@ export class S3Client {
     else if (status >= 300 && status < 400) hint = '; redirects are not followed, correct the URL';
     else if (code === 'RequestTimeTooSkewed') hint = "; correct this host's clock";
     else if (code === 'NoSuchBucket') hint = '; create the bucket or correct the URL';
+    else if (isMisaddressed) hint = "; if the host name has the bucket, set 'addressing: virtual'";
     else if (code === 'ExpiredToken') hint = `; renew the session token in ${this.spec.keys}`;
     else if (status === 403 && kind === 'refused') hint = `; ${this.credentials.advice}`;
     if (code === 'AccessDenied' && isCreation(request)) hint += uploadAdvice(this.spec);

@@ -12,6 +12,7 @@
  * A failed `put` may still have stored the object, for example when only the reply was lost.
  */
 import type { TargetIo } from '../../env/archive_io.js';
+import { isoDay } from '../../env/calendar.js';
 import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import type { ErrnoName } from '../../observe/errors.js';
@@ -48,6 +49,15 @@ export class UnavailableError extends TargetError {
   }
 }
 
+/** The storage will delete archived objects by itself, the first of them at `atMs`. */
+export class ExpiryError extends UnavailableError {
+  constructor(target: string, rule: string, readonly atMs: number) {
+    super(target, `the bucket's lifecycle rule "${rule}" deletes archived objects from `
+      + `${isoDay(atMs)}, so its copies permit no release; remove the rule's expiration, or limit `
+      + "it to a prefix outside the target's");
+  }
+}
+
 /** A network mount does not show an object. Its listing can be older than the object. */
 export class UnlistedError extends TargetError {
   constructor(target: string, detail: string) {
@@ -65,6 +75,11 @@ export class NetworkReadError extends TargetError {
 /** The class of a target's error; null for any other error. */
 export function failureOf(e: unknown): TargetFailure | null {
   return e instanceof TargetError ? e.kind : null;
+}
+
+/** Whether an error concerns access to the target, such as a permission or a download quota. */
+export function isRefusal(e: unknown): boolean {
+  return failureOf(e) === 'refused' || failureOf(e) === 'full';
 }
 
 /** The message without the target's name. */
@@ -181,6 +196,8 @@ export interface Target {
    * @throws UnavailableError if the object may be only in a write cache
    */
   checkUploaded?(key: string): Promise<void>;
+  /** Checks `key` and a sample of containers, catalogue and marker. @throws ExpiryError */
+  checkExpiry?(key?: string): Promise<void>;
   /** Whether `checkUploaded` fails for every object. */
   hidesUploads?(): Promise<boolean>;
   /** Whether a read of the object may succeed during an outage; null if no cache is visible. */

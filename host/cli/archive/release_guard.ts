@@ -1,7 +1,7 @@
 /**
  * Keeps `scoutfs release` from freeing the only copy of a file on a volume that `scoutfs archive`
  * manages. It judges a file as `archive ls` does: by its record, and for root also by the ledgers.
- * It contacts no target.
+ * For root, it asks buckets for their lifecycle rules, but a target that fails prevents nothing.
  */
 import { lstat, readlink } from 'node:fs/promises';
 import { NO_TARGETS } from '../../admin/operations/no_targets.js';
@@ -9,8 +9,8 @@ import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
 import type { Inode } from '../../archiver.js';
 import {
-  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect, protectionOf,
-  readConflict, readPins, readRecords, recordName, whyPinned,
+  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, expiryProblems, inspect,
+  protectionOf, readConflict, readPins, readRecords, recordName, whyPinned,
 } from '../../archiver.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
@@ -77,7 +77,11 @@ Promise<string | null> {
     const why = await whyNoRecord(file);
     const view = why === null ? await inspect(ctx, file) : null;
     if (view === null) return why;
-    const { unusable, failingIn } = await protectionOf(ctx, view, new LedgerCache(ctx));
+    const { unusable, failingIn, present } = await protectionOf(ctx, view, new LedgerCache(ctx));
+    for (const name of present) {
+      const [problem] = await expiryProblems(ctx, ctx.targets.get(name));
+      if (problem?.kind === 'unavailable') return problem.message;
+    }
     return failingIn === undefined ? unusable
       : `container ${failingIn} failed its last read ('scoutfs archive verify' reads it again)`;
   }, { path: root });

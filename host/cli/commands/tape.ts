@@ -242,6 +242,7 @@ async function runVerb(verb: Verb, args: Args, io: CommandIo, host: TapeHost): P
     const { code, errno, message } = asScoutfsError(e);
     notify(message);
     io.result({ error: { code, errno, message } });
+    if (errno === 'EACCES' || errno === 'EPERM') return STATUS.refused;
     return STATUS[e instanceof Failure ? e.kind : 'down'];
   } finally {
     locks.releaseAll();

@@ -87,7 +87,8 @@ export class DumpEvidence extends Evidence {
 
   /** A moved target keeps its name, so the same copy can both leave and stay. */
   override stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
-    return confirmedCopies(this.ctx, id, copies, { marksBad: false, targets: this.given.pool });
+    return confirmedCopies(this.ctx, id, copies,
+      { marksBad: false, mustLast: true, targets: this.given.pool });
   }
 
   /** Leaves out the containers that were deleted from the leaving targets since the dump. */

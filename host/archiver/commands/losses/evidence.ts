@@ -3,7 +3,8 @@
  * about a container.
  *
  * Invariants
- *   - a copy stays only if a remaining target shows it now, and it has left any write cache
+ *   - a copy stays only if a remaining target shows it now and will not expire it, and it has
+ *     left any write cache
  *   - a leaving target that is unreachable counts as having what the ledgers say
  */
 import { U64Set } from '../../../util/u64_set.js';
@@ -100,7 +101,7 @@ export class Evidence {
   async stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
     const { ctx } = this;
     const staying = copies.filter(({ target }) => this.remaining.includes(target));
-    const shown = await confirmedCopies(ctx, id, staying);
+    const shown = await confirmedCopies(ctx, id, staying, { mustLast: true });
     // A trial volume must not write to the target, which the check of the upload can do.
     if (await (this.trial ??= trialTenure(ctx)) !== null) return shown;
 

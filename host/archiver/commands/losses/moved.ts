@@ -47,7 +47,9 @@ AsyncGenerator<Lack> {
     const copies = ledger !== null && isRetained(ledger) ? usableCopies(ctx, ledger) : [];
     const isShown = async (copy: Copy): Promise<boolean> => {
       if (await inventory.has(copy) === true) return true;
-      if (staying.includes(copy.target)) return await probeCopy(ctx, id, copy) === 'good';
+      if (staying.includes(copy.target)) {
+        return await probeCopy(ctx, id, copy, { mustLast: true }) === 'good';
+      }
       // Both locations can be the same storage, to which an agent has just written.
       const stat = await moved.find(copy.target)?.io.stat(copy.key).catch(unlessMissing);
       return stat?.size === storedOf(copy).size;
@@ -168,6 +170,7 @@ export async function* lostInMove(evidence: Evidence): AsyncGenerator<Loss> {
   const moved = ctx.openTargets(specs);
   const counts = new Map<string, number>();
   try {
+    for (const target of moved.all) await target.checkExpiry();
     for (const find of [lackingContainers, lackingParts]) {
       for await (const { target, key, isElsewhere } of find(ctx, moved, staying)) {
         counts.set(target, (counts.get(target) ?? 0) + 1);

@@ -17,7 +17,8 @@ export async function* lostOnUnnamedTargets(ctx: Context): AsyncGenerator<Loss> 
       .filter((name) => ctx.targets.find(name) === undefined);
     if (unnamed.length === 0) continue;
 
-    const staying = await confirmedCopies(ctx, id, ledger.copies, { marksBad: false });
+    const staying =
+      await confirmedCopies(ctx, id, ledger.copies, { marksBad: false, mustLast: true });
     if (staying.some(({ gaps }) => gaps.length === 0)) continue;
     for (const name of new Set(unnamed)) counts.set(name, (counts.get(name) ?? 0) + 1);
   }

@@ -1,0 +1,135 @@
+/**
+ * A copy that its storage will delete replaces no other data, and a refused read condemns no
+ * object. `mounted/lifecycle_rules.test.ts` has the rules themselves, on a real server.
+ */
+import t from 'tap';
+import { Monitor } from '../../host/archiver/commands/monitor.js';
+import { forgetTarget, testNewTargets } from '../../host/archiver/commands/setup.js';
+import { Stats } from '../../host/archiver/stats.js';
+import { copiesOn, verifyCatalogue, verifyCopy } from '../../host/archiver/store/verify.js';
+import type { TargetFailure } from '../../host/archiver/targets/target.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { problemsOf } from '../../host/cli/archive/status.js';
+import { parseReport } from '../../host/observe/archive/agent_report.js';
+import { check, withTarget } from '../cli/watch_host.js';
+import type { MemoryTarget } from './memory_target.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { archived, release, runDays } from './scene_steps.js';
+
+const EXPIRES_MS = Date.UTC(2099, 0, 31);
+const RULE = /lifecycle rule "r1" .* 2099-01-31/;
+
+const verify = (s: Scene): Promise<string[]> => s.with(async (ctx) => {
+  const verdicts = [];
+  for await (const { id, copy } of copiesOn(ctx, ctx.targets.all, [])) {
+    verdicts.push(await verifyCopy(ctx, id, copy));
+  }
+  return verdicts;
+});
+
+/** The marker stays readable. */
+function fail(target: MemoryTarget, kind: TargetFailure, keys = /^[cn]\//, verb = 'get'): void {
+  target.onStep = ({ op, key }) => {
+    if (op === verb && keys.test(key)) throw new TargetError(kind, target.name, 'injected');
+  };
+}
+
+void t.test('an expiring copy permits no release, also beside a lasting one', async (t) => {
+  for (const policy of [ONE, TWO]) {
+    const s = await Scene.start(policy + AT_ONCE);
+    s.near.expiresMs = EXPIRES_MS;
+    await s.write('a');
+    await s.once();
+    await runDays(s, 2);
+    t.strictSame([s.copied('a'), s.offline('a'), s.containers().length], [['a'], [], 1]);
+    t.match(await release(s, 'a'), { reason: RULE });
+    t.match(problemsOf(await s.status()), [RULE]);
+    t.notOk((await verify(s)).includes('bad'));
+
+    s.near.expiresMs = null;
+    await s.once();
+    t.strictSame([s.offline('a'), problemsOf(await s.status())], [['a'], []]);
+  }
+});
+
+void t.test('an expiring copy does not replace another target', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  await s.setPolicy(TWO.replace('[near, far]', '[near]') + AT_ONCE);
+  s.near.expiresMs = EXPIRES_MS;
+  await t.rejects(s.setPolicy(ONE + AT_ONCE), /far/);
+  await t.rejects(s.with((ctx) => forgetTarget(ctx, 'far')), /far/);
+  await t.rejects(s.setPolicy(TWO.replace('/n}', '/moved}') + AT_ONCE), RULE);
+  await t.rejects(s.with((ctx) => testNewTargets(ctx.effects, ctx.policy.targets)), RULE);
+
+  s.near.expiresMs = null;
+  await t.resolves(s.setPolicy(ONE + AT_ONCE));
+});
+
+void t.test('the report and doctor follow the rule', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  let report = '';
+  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+  monitor.start();
+  t.teardown(() => monitor.end());
+  await s.clock.advance(MINUTE_MS);
+
+  s.near.expiresMs = EXPIRES_MS;
+  await s.clock.advance(HOUR_MS);
+  t.equal(parseReport(report).targets[0]?.expiresMs, EXPIRES_MS);
+  s.near.expiresMs = null;
+  await s.clock.advance(2 * MINUTE_MS);
+  t.equal(parseReport(report).targets[0]?.expiresMs, undefined);
+
+  const { findings } = await check(withTarget({ expiresMs: EXPIRES_MS, unknownObjects: 2 }));
+  t.match(findings.filter((finding) => finding.check === 'archive storage'), [
+    { level: 'trouble', text: /lifecycle rule .* 2099-01-31/ },
+    { level: 'warning', text: /2 objects that this volume does not know/ },
+  ]);
+});
+
+void t.test('a refused read makes no copy bad and no part lost', async (t) => {
+  // A download cap is reported like a lack of space.
+  for (const kind of ['refused', 'full'] as const) {
+    const s = await archived(ONE + ON_DEMAND);
+    fail(s.near, kind);
+    t.strictSame([await verify(s), await verify(s)].flat(), ['unreachable', 'unreachable']);
+    const { corrupt, lost, errors } = await s.with(verifyCatalogue);
+    t.strictSame([corrupt, lost, errors], [0, [], ['target near: injected']]);
+    t.not((await release(s, 'a')).outcome, 'released');
+
+    s.near.onStep = null;
+    t.strictSame(await verify(s), ['good']);
+    await s.once();
+    t.equal((await release(s, 'a')).outcome, 'released');
+  }
+});
+
+void t.test('an agent reports a refusal for the target, and its reader waits', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  fail(s.near, 'refused', /^c\//);
+  s.agent();
+  const reading = s.mount.read('a');
+  await s.clock.advance(1.5 * HOUR_MS);
+  const { lost, targets: [near] } = await s.status();
+  t.strictSame([lost.containers, near?.badCopies, near?.problems[0]?.kind], [0, 0, 'refused']);
+
+  s.near.onStep = null;
+  t.ok((await s.clock.until(reading, HOUR_MS)).equals(bytesOf('a')));
+});
+
+void t.test('a copy that was marked bad counts again once it has been read', async (t) => {
+  for (const isCold of [false, true]) {
+    const s = await Scene.start(`targets: {far: {folder: /f}}\n${AT_ONCE}`, isCold);
+    await s.write('a');
+    await s.once();
+    // 0.6.0 has left the same marks after a refusal.
+    fail(s.far, 'down', /^c\//, isCold ? 'stat' : 'get');
+    t.strictSame([await verify(s), await verify(s)].flat(), ['unreachable', 'bad']);
+
+    s.far.onStep = null;
+    for (const object of s.far.objects.values()) object.state = 'warm';
+    t.strictSame(await verify(s), ['good']);
+    t.strictSame(problemsOf(await s.status()), []);
+  }
+});
