@@ -277,12 +277,14 @@ void t.test('retention', async (t) => {
   t.equal(await f.set('user.b', 'y', 2), 'EPERM', 'before the lookup');
   t.equal(await f.remove('user.a'), 'EPERM');
   t.equal(await f.get('user.a'), 'x');
-  for (const name of ['trusted.a', 'security.a', 'scoutfs.a']) {
+  for (const name of ['trusted.a', 'scoutfs.hide.a']) {
     t.equal(await f.set(name, 'y'), 'ok', `${name} may change`);
     t.equal(await f.remove(name), 'ok');
   }
   const acl = Buffer.from('0200000001000700ffffffff04000500ffffffff20000000ffffffff', 'hex');
-  t.equal(await f.set('system.posix_acl_access', acl), 'ok', 'another namespace too');
+  for (const name of ['system.posix_acl_access', 'security.NTACL', 'scoutfs.a']) {
+    t.strictSame([await f.set(name, acl), await f.remove(name)], ['EPERM', 'EPERM'], name);
+  }
 });
 
 void t.test('totals that do not change get no delta', async (t) => {

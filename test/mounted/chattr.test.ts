@@ -13,9 +13,10 @@ import { SYNC_LOG_VARIABLE } from '../lib/sync_log_mode.js';
 process.env[SYNC_LOG_VARIABLE] = '1';
 
 const CHANGES = ['seq 1 >>file', ': >file', 'rm -f file', 'mv file moved',
-  'touch new; mv new file', 'chmod 666 file', 'fallocate -l 1M file'];
+  'touch new; mv new file', 'chmod 666 file', 'fallocate -l 1M file',
+  'setfacl -m u:2002:r file'];
 const TEXT = numbers(9999);
-const skip = skipWithoutFuse() || skipWithout('chattr');
+const skip = skipWithoutFuse() || skipWithout('chattr') || skipWithout('setfacl');
 
 /** @returns the output, with the errors */
 function run(dir: string, script: string): string {
