@@ -9,6 +9,7 @@
  *   - an update changes only atime: not ctime, the versions or the seqs
  *   - a note applies only while the stored atime is the one that the reader saw, so it never
  *     overwrites a time that utimes(2) or another mount has set since
+ *   - a read-only mount makes no notes, but stores those that it has shown before a remount
  *
  * Decision: docs/decisions/0029-access-times.md.
  */
@@ -26,6 +27,8 @@ import type { Saved } from '../util/saved.js';
 
 export const ATIME_BATCH_MS = 10_000;
 const DAY_SEC = 86_400;
+/** Parsing the mount table is too expensive for every read. The mount helper takes longer. */
+const READ_ONLY_AGE_MAX_MS = 20;
 /** This many notes start a batch at once. */
 const BATCH_NOTES = 50_000;
 /** Further reads are not noted while batches cannot be stored. */
@@ -71,6 +74,7 @@ export class AccessTimes {
   private timer: TimerHandle | null = null;
   /** The last batch; batches run one after another. */
   private storing = Promise.resolve();
+  private sampled = { isReadOnly: false, atMs: -Infinity };
 
   constructor(private readonly d: AtimeDeps) {}
 
@@ -92,7 +96,7 @@ export class AccessTimes {
     const noted = notes.get(ino);
     if (applies(noted, inode)) inode.setAtime(noted.time);
     const time = clock.now();
-    if (!isDue(inode, time)) return false;
+    if (!isDue(inode, time) || this.isReadOnly()) return false;
     notes.set(ino, { time, seenSec, seenNsec });
     if (notes.size === BATCH_NOTES && noted === undefined) void this.store();
     else this.timer ??= clock.after(ATIME_BATCH_MS, () => { void this.store(); });
@@ -128,8 +132,15 @@ export class AccessTimes {
     this.notes.clear();
   }
 
+  private isReadOnly(): boolean {
+    const atMs = this.d.cx.clock.monotonicMs();
+    if (atMs - this.sampled.atMs > READ_ONLY_AGE_MAX_MS) {
+      this.sampled = { isReadOnly: this.d.isReadOnly(), atMs };
+    }
+    return this.sampled.isReadOnly;
+  }
+
   private async storeBatch(): Promise<void> {
-    if (this.notes.size > 0 && this.d.isReadOnly()) this.notes.clear();
     const groups = new Map<number, number[]>();
     for (const ino of this.notes.keys()) {
       const nr = Math.floor(ino / LOCK_INODE_GROUP_NR);

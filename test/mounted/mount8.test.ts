@@ -150,10 +150,15 @@ t.test('atime', { skip }, async (tt) => {
   host.must('umount "$1"', rig.mnt);
 
   host.mount('ro,relatime');
-  host.must('cat "$1/unread" && umount "$1"', rig.mnt);
+  host.must('cat "$1/unread"', rig.mnt);
+  tt.equal(changed(), 'cached dir empty file link\n', 'not shown by ro');
+  host.must(`cd "$1"; mount -o remount,rw "$1"; touch -a -d @1 file cached; cat cached
+    mount -o remount,ro "$1"; cat file`, rig.mnt);
+  tt.equal(changed(), 'cached dir empty link\n', 'each remount takes effect');
+  host.must('umount "$1"', rig.mnt);
   host.mount();
   host.must('cat "$1/unread"', rig.mnt);
-  tt.equal(changed(), 'cached dir empty file link\n', 'stored, but not by ro or by default');
+  tt.equal(changed(), 'cached dir empty link\n', 'stored, but not by ro or by default');
   host.must('umount "$1"', rig.mnt);
   tt.strictSame(rig.check(), []);
 });
