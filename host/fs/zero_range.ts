@@ -6,7 +6,7 @@
  * transaction leaves a valid file, so a crash needs no recovery, and the call can start again.
  *
  * Invariants
- *   - the whole file is online in each transaction: no copy has the new data version
+ *   - the whole file is online after each change of contents: no copy has the new data version
  *   - the data version and data seq change in exactly the transactions that change contents
  *   - zero range destroys no data before it has allocated all its blocks
  *   - no write that begins after the reply is zeroed, even if the caller was killed
@@ -17,6 +17,7 @@ import type { BytePos } from '../core/bytepos.js';
 import {
   addPos, blockOf, blocksRoundUp, distance, isPos, maxPos, offsetInBlock, posOfBlock,
 } from '../core/bytepos.js';
+import { SEF_OFFLINE } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
@@ -26,7 +27,9 @@ import { isProtected, repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_WRITE } from './data_waiters.js';
 import type { Exclusive } from './exclusive.js';
-import { BLOCK_BYTES, isOnline, newExt } from './ext.js';
+import { BLOCK_BYTES, BLOCK_MAX, isOnline, newExt } from './ext.js';
+import type { Scan } from './extent_scan.js';
+import { isOffline, scanExtents } from './extent_scan.js';
 import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 import { TRUNCATE_BATCH_EXTENTS } from './space.js';
@@ -69,7 +72,7 @@ export class ZeroRanges {
     if (!isPos(end)) throw errnoError('EFBIG');
 
     const call: Zeroing = { ino, mode, offset, end };
-    this.target(op, call);
+    this.target(op, call, mode === PUNCH);
     const allocating = mode === PUNCH ? undefined
       : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
 
@@ -83,6 +86,12 @@ export class ZeroRanges {
     // Writes wait only from here on. If the caller was killed earlier, one may have completed.
     if (caller.replied === true) throw errnoError('EINTR');
 
+    for (const rest = { position: 0 }; call.mode === PUNCH;) {
+      const batch = await repeat(op, () => this.punchOffline(op, call, rest));
+      if (batch === null) break;
+      await this.space.ready(batch.stop);
+    }
+
     const { offset, end } = call;
     const edges = [offset, end].filter((pos) => offsetInBlock(pos) !== 0).map(blockOf);
     for (const block of new Set(edges)) {
@@ -95,6 +104,32 @@ export class ZeroRanges {
       await this.space.ready(stop);
       first = next ?? last + 1;
     }
+  }
+
+  /**
+   * Removes a batch of extents from the first offline block on, if the range covers all offline
+   * blocks. While some remain, the batch becomes one offline extent, so the file stays stageable.
+   * @returns null if there is nothing to remove
+   */
+  private punchOffline(op: Op, call: Zeroing, rest: Scan): { stop: Stop | null } | null {
+    const { map, extents, waiters } = this.d;
+    const target = this.target(op, call, true);
+    const { lock, inode, inode: { ino, size } } = target;
+    const last = (call.end >= size ? blocksRoundUp(size) : blockOf(call.end)) - 1;
+    const first = inode.offlineBlocks > 0 ? this.space.offline.find(op, lock, ino, 0, last) : null;
+    if (first === null || first < blocksRoundUp(call.offset)) return null;
+
+    rest.position = Math.max(rest.position, last + 1);
+    if (scanExtents(extents, op, lock, ino, rest, BLOCK_MAX, isOffline) !== null) return null;
+
+    map.prefetchRange(lock, ino, first, last, TRUNCATE_BATCH_EXTENTS);
+    this.enter(op, inode);
+    const { next, stop } = map.remove(lock, ino, inode, first, last, false, TRUNCATE_BATCH_EXTENTS);
+    const lenBlocks = (next ?? last + 1) - first;
+    if (inode.offlineBlocks === 0) waiters.changed(ino);
+    else if (lenBlocks > 0) extents.set(lock, ino, inode, newExt(first, lenBlocks, 0, SEF_OFFLINE));
+    this.store(target, inode.offlineBlocks === 0);
+    return { stop };
   }
 
   private zeroEdge(op: Op, call: Zeroing, block: number): void {
@@ -157,7 +192,7 @@ export class ZeroRanges {
   }
 
   /** Validates the file, which can change between transactions. @throws as `zero` */
-  private target(op: Op, { ino, mode, end }: Zeroing): Target {
+  private target(op: Op, { ino, mode, end }: Zeroing, mayBeOffline = false): Target {
     const { space, d: { inodes, xattrs } } = this;
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = inodes.read(lock, ino);
@@ -166,7 +201,7 @@ export class ZeroRanges {
     if (inode.truncating) throw new Wait(space.finishTruncate(op, ino));
 
     const size = (mode & FALLOC_KEEP_SIZE) === 0 ? maxPos(inode.size, end) : inode.size;
-    space.requireOnline(op, lock, inode, 0, blocksRoundUp(size) - 1, WAIT_WRITE);
+    if (!mayBeOffline) space.requireOnline(op, lock, inode, 0, blocksRoundUp(size) - 1, WAIT_WRITE);
     return { lock, inode, caps: xattrs.planNoFileCaps(lock, inode) };
   }
 

@@ -97,6 +97,75 @@ t.test('a call waits until the whole file is online', async (t) => {
   }
 });
 
+t.test('a punch that covers all offline blocks stages nothing', async (t) => {
+  const sizeBytes = 4 * BLOCK + 100;
+  const cases = [
+    { released: [0, 5], offset: 0, len: sizeBytes }, { released: [0, 5], offset: 0, len: 2 ** 40 },
+    { released: [3, 2], offset: 10, len: sizeBytes - 10 },
+    { released: [1, 2], offset: BLOCK - 1, len: 2 * BLOCK + 2 },
+  ] as const;
+  for (const { released: [first, nr], offset, len } of cases) {
+    const { f, a, bytes } = await filled(sizeBytes);
+    const { dataVersion } = await a.stat();
+    await a.release(first, nr);
+    const reading = f.read(first * BLOCK, 1);
+    await until(() => f.m.fs.waiters.count === 1, 'a reader waits');
+
+    f.m.fs.waiters.isDisabled = true;
+    t.strictSame(await changes(f, PUNCH, offset, len), [true, true], `${offset}+${len}`);
+    t.strictSame([...await reading], [0], 'the reader continues');
+    t.equal(await a.stage(0, bytes, { dataVersion }), 'ESTALE', 'a stage in progress ends');
+
+    bytes.fill(0, offset, Math.min(offset + len, sizeBytes));
+    t.ok(bytes.equals(await f.read(0, sizeBytes)));
+    t.strictSame([(await a.blocks())[1], f.bad()], [0, []]);
+  }
+});
+
+t.test('a call that needs offline data changes nothing', async (t) => {
+  const { f, a } = await filled(4 * BLOCK + 100);
+  await a.release(1, 1);
+  await a.release(4, 1);
+  const before = await a.stat();
+  f.m.fs.waiters.isDisabled = true;
+
+  for (const [mode, offset, end] of [[PUNCH, 0, 4 * BLOCK + 99], [PUNCH, BLOCK + 1, 5 * BLOCK],
+    [PUNCH, 0, 3 * BLOCK], [PUNCH, 2 * BLOCK, 5 * BLOCK], [ZERO, 0, 5 * BLOCK]] as const) {
+    f.m.newSeq();
+    t.equal(await errno(f.fallocate(mode, offset, end - offset)), 'ENODATA', `${offset}..${end}`);
+    t.strictSame(await a.stat(), before);
+  }
+});
+
+t.test('a punch of many offline extents that stops leaves the archived version', async (t) => {
+  const { f, a, bytes } = await filled(200 * BLOCK, { seed: 1, waitChance: 0.05 });
+  for (let b = 1; b < 200; b += 4) await f.fallocate(PUNCH, b * BLOCK, BLOCK);
+  const archived = Buffer.from(await f.read(0, bytes.length));
+  const { dataVersion } = await a.stat();
+  const release = async (): Promise<void> => {
+    for (let b = 0; b < 200; b += 2) await a.release(b, 1);
+  };
+  await release();
+  const [online] = await a.blocks();
+
+  // The metadata device fills up after the first transaction.
+  const { used } = f.m.alloc;
+  Object.defineProperty(f.m, 'metaLow', { get: () => used.size < online, configurable: true });
+  t.equal(await errno(f.fallocate(PUNCH, 0, bytes.length)), 'ENOSPC');
+  Object.defineProperty(f.m, 'metaLow', { value: false });
+
+  for (let b = 0; b < 200; b++) {
+    const data = archived.subarray(b * BLOCK, (b + 1) * BLOCK);
+    f.m.fs.waiters.isDisabled = true;
+    if (await errno(f.read(b * BLOCK, 1)) !== 'ok') await a.stage(b * BLOCK, data, { dataVersion });
+  }
+  t.ok(archived.equals(await f.read(0, bytes.length)), 'staging restores all of it');
+
+  await release();
+  await f.fallocate(PUNCH, 0, bytes.length);
+  t.strictSame([await a.blocks(), used.size, f.bad()], [[0, 0], 0, []], 'the call is repeated');
+});
+
 t.test('a refused call changes no data', async (t) => {
   const { f, a, bytes } = await filled(4 * BLOCK, { dataBlocks: 1010 });
   const { dataVersion } = await a.stat();

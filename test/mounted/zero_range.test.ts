@@ -21,6 +21,14 @@ const skipImage =
   skipWithout('mkfs.ext4') || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
 const BLOCK = 4096;
 
+/** As journald does it. */
+function punchWithoutWaitInOpen(path: string, offset: number, len: number): Promise<unknown> {
+  return promisify(execFile)('python3', ['-c', `import ctypes, os, sys
+fd = os.open(sys.argv[1], os.O_WRONLY | os.O_NONBLOCK)
+sys.exit(ctypes.CDLL(None).fallocate(fd, 3, ctypes.c_int64(${offset}), ctypes.c_int64(${len})))`,
+  path]);
+}
+
 t.setTimeout(timeout);
 
 t.test('punch hole and zero range', { skip, timeout }, async (t) => {
@@ -64,10 +72,7 @@ t.test('punch hole and zero range', { skip, timeout }, async (t) => {
   });
 
   await t.test('a punch of a released file waits for its data, also over a restart', async (t) => {
-    const punching = promisify(execFile)('python3', ['-c', `import ctypes, os, sys
-fd = os.open(sys.argv[1], os.O_WRONLY | os.O_NONBLOCK)
-sys.exit(ctypes.CDLL(None).fallocate(fd, 3, ctypes.c_int64(900001), ctypes.c_int64(50000)))`,
-    file]);
+    const punching = punchWithoutWaitInOpen(file, 900_001, 50_000);
     await until(async () =>
       await node.must('data-waiting', '-I', '0', '-B', '0', '-p', node.mnt) !== '', 'it waits');
     await node.must('restart', node.mnt);
@@ -76,6 +81,25 @@ sys.exit(ctypes.CDLL(None).fallocate(fd, 3, ctypes.c_int64(900001), ctypes.c_int
     await punching;
     want.fill(0, 900_001, 950_001);
     t.ok(isRight() && isRight(other.p('file')));
+  });
+
+  await t.test('a punch of a whole released file needs no agent, and wakes readers', async (t) => {
+    const journal = node.p('journal');
+    const zeros = Buffer.alloc(want.length);
+    const isWaiting = async (at: typeof node): Promise<boolean> =>
+      await at.must('data-waiting', '-I', '0', '-B', '0', '-p', at.mnt) !== '';
+    fs.writeFileSync(journal, want);
+    for (const command of ['copy', 'release']) await node.must('archive', command, journal);
+    const reading = [node, other].map((at) => fs.promises.readFile(at.p('journal')));
+    await until(async () => await isWaiting(node) && await isWaiting(other), 'both readers wait');
+
+    await punchWithoutWaitInOpen(journal, 0, want.length);
+    for (const bytes of await Promise.all(reading)) t.ok(bytes.equals(zeros));
+
+    await node.must('archive', 'copy', journal);
+    const restored = join(cluster.dir, 'restored');
+    await node.must('archive', 'restore', '--to', restored, journal);
+    t.ok(fs.readFileSync(sh(`find ${restored} -type f`).trim()).equals(zeros), 'the new version');
   });
 
   await other.umount();
