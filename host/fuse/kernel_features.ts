@@ -9,7 +9,7 @@
 import { isLinuxAtLeast } from '../env/fuse/device.js';
 
 /** The protocol minor of Linux 6.16. */
-const WRITEBACK_WAIT_MINOR = 44;
+const LINUX_6_16_MINOR = 44;
 
 /** The results of INIT and the probes. */
 export interface Probed {
@@ -29,6 +29,8 @@ export class KernelFeatures {
   dropsNames = false;
   /** Invalidating a dirty page waits for its WRITE (Linux 6.16); see `cached_file.ts`. */
   waitsForWriteback = false;
+  /** A direct write of the NFS server is one WRITE, not one per page (Linux 6.16). */
+  gathersNfsWrites = false;
   /** PRUNE evicts unused inodes (Linux 6.18). */
   prunes = false;
   /** Cached pages are dropped after a direct write, not only before it (Linux 6.19). */
@@ -37,7 +39,8 @@ export class KernelFeatures {
   set({ directIoAllowMmap, incEpoch, minor, prune, release }: Probed): void {
     this.mapsDirectHandles = directIoAllowMmap;
     this.dropsNames = incEpoch;
-    this.waitsForWriteback = minor >= WRITEBACK_WAIT_MINOR && isAtLeast(release, 6, 16);
+    this.waitsForWriteback = minor >= LINUX_6_16_MINOR && isAtLeast(release, 6, 16);
+    this.gathersNfsWrites = minor >= LINUX_6_16_MINOR && isAtLeast(release, 6, 16);
     this.prunes = prune;
     this.dropsPagesAfterDirectWrite = prune && isAtLeast(release, 6, 19);
   }

@@ -10,8 +10,8 @@
  *   - the lock is not released while a notification is in flight (`detach`)
  *
  * Notifications have no timeout and may take minutes, because they write dirty pages to a device
- * that may stall. Before Linux 6.6, O_RDWR handles are *buffered*: the kernel changes its pages and
- * then sends the WRITE. Procedure and proof: fuse.md 5; writes: docs/decisions/0015.
+ * that may stall. O_RDWR handles before Linux 6.6, and nfsd's before 6.16, are *buffered*: the
+ * kernel changes its pages and then sends the WRITE. Proof: fuse.md 5; writes: docs/decisions/0015.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { addPos } from '../core/bytepos.js';
@@ -47,6 +47,8 @@ const TRUNCATE_BLOCKS_AFTER_MS = 2000;
 const IN_FLIGHT_RANGES_MAX = 64;
 /** Old kernels hold back writeback until the waiters for earlier writeback have woken up. */
 const HELD_BACK_MS = 5;
+/** The bit of a buffered handle of nfsd. Such a handle counts as O_RDWR (fuse.md 2). */
+export const FH_NFS_WRITER = 2 ** 31;
 
 export class PageCache {
   readonly pinned = new PinnedPages();
@@ -64,10 +66,17 @@ export class PageCache {
     return this.enabled && !this.drain.kernel.mapsDirectHandles;
   }
 
-  /** Whether the request is a write(2) through such a handle. */
+  /** Whether some handles are buffered: at least nfsd's, which would otherwise sync each page. */
+  get mayBuffer(): boolean {
+    return this.buffered || (this.enabled && !this.drain.kernel.gathersNfsWrites);
+  }
+
+  /** Whether the request is a write(2) through a buffered handle. */
   isBuffered(r: Request): boolean {
-    if (!this.buffered || r.opcode !== P.OP.WRITE || isWriteBack(r)) return false;
-    return (r.u32(P.IO_IN.OPEN_FLAGS) & (P.O_ACCMODE | P.O_DIRECT)) === P.O_RDWR;
+    if (!this.mayBuffer || r.opcode !== P.OP.WRITE || isWriteBack(r)) return false;
+    const flags = r.u32(P.IO_IN.OPEN_FLAGS);
+    return (flags & P.O_DIRECT) === 0 && ((r.u64(P.IO_IN.FH) & FH_NFS_WRITER) !== 0
+      || (this.buffered && (flags & P.O_ACCMODE) === P.O_RDWR));
   }
 
   /** Whether the request is a READ of an O_RDWR handle whose read(2) bypasses the cache. */
@@ -210,7 +219,7 @@ export class PageCache {
       node.file.mayHoldBack = false;
       await this.clock.sleep(HELD_BACK_MS);
     }
-    if (this.buffered && writable && node.file.rdwrHandles > 0) await this.settle(node);
+    if (this.mayBuffer && writable && node.file.rdwrHandles > 0) await this.settle(node);
     // The pages of a notification that is still in flight are dropped by the drain's next round.
     // A drain to R lets READs fill pages once the last O_RDWR handle is closed.
     if (node.file.detached.length === 0 && node.file.fills === fills) node.file.noteDrained();
@@ -305,7 +314,7 @@ export class PageCache {
 
   private cachedParts({ file }: Node, range: Range): readonly Range[] {
     // A buffered WRITE without a reply yet has pages that are not recorded.
-    return this.buffered && file.rdwrHandles > 0 ? [range] : intersect(file.pages, range);
+    return this.mayBuffer && file.rdwrHandles > 0 ? [range] : intersect(file.pages, range);
   }
 
   /** Runs queued writeback, and the writeback that its replies trigger. */

@@ -4,13 +4,14 @@
 #
 #   nfs_guest.sh SCOUTFS-PROGRAM EXPORT-OPTIONS
 . "$(dirname "$0")/nfs_server.sh"
-program=$1 options=$2
+program=$1 options=$2 lib=$(realpath "$(dirname "$0")")
 s() { node "$program" "$@"; }
 
 cd /tmp
 truncate -s 20G meta data
 s mkfs -A -Q 0,127.0.0.1,19900 meta data >/dev/null
 mount_a() { s mount -o metadev_path=meta,quorum_slot_nr=0,locks=local data srv/a; }
+commits() { sync srv/a; s statfs -s committed_seq -p srv/a; }
 
 # Reads from the server through the open descriptors. The file has been renamed, so only its handle
 # can work.
@@ -46,6 +47,10 @@ for v in $VERSIONS; do
   cp original "nfs$v/big$v"; cmp original "srv/a/big$v"; echo "ok v$v write"
   flock "nfs$v/lock$v" sh -c "! flock -n nfs$v/lock$v true"; echo "ok v$v lock"
   offline "$v" a
+
+  before=$(commits)
+  dd if=original of="nfs$v/stable$v" bs=200k count=1 oflag=dsync status=none
+  [ $(($(commits) - before)) -le 8 ]; echo "ok v$v stable write"
 done
 
 mkdir srv/a/dir; mkdir -m 777 srv/a/dir/sub; echo first > srv/a/dir/file
@@ -62,6 +67,9 @@ echo third > srv/a/moved/file
 serve b "$options"
 expect third 'other node'
 for v in $VERSIONS; do offline "$v" b; done
+for v in $VERSIONS; do
+  python3 "$lib/nfs_writers.py" 30 "nfs$v" srv/b srv/a > /dev/null; echo "ok v$v shared pages"
+done
 
 stop; serve b "$options,fsid=9999"
 read_3 2>&1 | grep -q -i -E 'stale|denied'; echo 'ok v3 fails with another fsid'

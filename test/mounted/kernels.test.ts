@@ -48,6 +48,19 @@ t.test('two mounts as under Linux 6.1', { skip, timeout: LIMIT_MS }, async (tt) 
 
 t.test('two mounts under this kernel', { skip, timeout: LIMIT_MS }, twoMounts);
 
+t.test("the NFS server's buffered handles under Linux 6.12", { skip }, async (tt) => {
+  feign(tt, 41);
+  const cluster = await ClusterMounts.start('nfs-writers', { members: 1, clients: 1 });
+  tt.teardown(() => cluster.end());
+  const [a, b] = [cluster.node(0).mnt, cluster.node(1).mnt];
+  fs.chmodSync(cluster.dir, 0o755);
+
+  const r = spawnSync('python3',
+    [join(repoDir, 'test/lib/nfs_writers.py'), nightly() ? '1000' : '30', a, a, b],
+    { encoding: 'utf8' });
+  tt.equal(r.stdout + r.stderr, 'ok\n', 'two mounts stay coherent, and set-id bits go');
+});
+
 for (const minor of [41, 45]) {
   t.test(`kernel_inodes_max holds with FUSE 7.${minor}`, { skip }, async (tt) => {
     feign(tt, minor);

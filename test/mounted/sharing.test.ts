@@ -139,8 +139,9 @@ t.test('the kernel\'s NFS server', { skip: skipNfs }, async (t) => {
   t.match(stdout, /^Linux (6\.1\.\S*, root \/|(?!6\.1\.)\S+, root \/volume)\r?$/m);
   const versions = ['v3', 'v4.2'];
   t.strictSame(stdout.match(/(?<=^ok )[^\r\n]*/gm), [
-    ...versions.flatMap((v) => ['write', 'lock', 'offline file'].map((step) => `${v} ${step}`)),
-    ...['open', 'remount', 'other node', 'offline file']
+    ...versions.flatMap((v) =>
+      ['write', 'lock', 'offline file', 'stable write'].map((step) => `${v} ${step}`)),
+    ...['open', 'remount', 'other node', 'offline file', 'shared pages']
       .flatMap((step) => versions.map((v) => `${v} ${step}`)),
     'v3 fails with another fsid',
   ], 'all steps succeed', { stdout });

@@ -34,6 +34,11 @@ export function programKindOf(tid: number, uid: number): ProgramKind {
   return BACKUP_PROGRAMS.includes(caller.command) ? 'backup' : 'other';
 }
 
+/** Like `programKindOf`, it trusts a name. */
+export function isNfsServer(tid: number): boolean {
+  return readSafe(pidPath(tid, 'comm')) === 'nfsd\n';
+}
+
 export function openCallOf(tid: number): OpenCall {
   const [nr = '', ...args] = readSafe(pidPath(tid, 'syscall')).trim().split(' ');
   if (nr === 'running') return nr;
