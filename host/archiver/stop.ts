@@ -18,6 +18,11 @@ export function isFatal(e: unknown): boolean {
   return isMountGone(e) || asScoutfsError(e).code === STOPPED;
 }
 
+/** For work that only reports. */
+export function ignoreUnlessFatal(e: unknown): void {
+  if (isFatal(e)) throw e;
+}
+
 /** Cancels the loops of an agent. */
 export class Stop {
   stopped = false;

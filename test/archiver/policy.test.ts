@@ -66,7 +66,8 @@ t.test('the full example', async (t) => {
 
 t.test('defaults and short forms', async (t) => {
   t.strictSame({ ...parse(TWO), targets: [] },
-    { ...parse(EXAMPLE), targets: [], rules: [{ copies: ['a', 'b'], release: true, [IS_DEFAULT_RULE]: true }] });
+    { ...parse(EXAMPLE), targets: [],
+      rules: [{ copies: ['a', 'b'], release: true, [IS_DEFAULT_RULE]: true }] });
   t.equal(parse(`${TWO}release: {high: 50%}`).release.low, 0.4);
   t.equal(parse(`${TWO}after: 0s`).afterMs, 0);
   t.equal(parse(`${TWO}keep: Never`).keepMs, null);

@@ -10,6 +10,7 @@ import { MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
+import { silentLog } from '../../host/observe/log.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
@@ -166,8 +167,12 @@ void t.test('ENOSPC comes promptly', async (tt) => {
 });
 
 void t.test('a file that is larger than the device fails, and the next one fits', async (tt) => {
-  const s = await withAgent(ONE);
+  const [s, lines] = [await start(ONE), new Array<string>()];
+  const log = { ...silentLog, warn: (line: string) => { lines.push(line); } };
+  void runAgent({ ...s.effects(), log }, new Stop(s.clock));
+  await s.clock.advance(2 * SECOND_MS);
   tt.equal(await s.clock.until(put(s, 'huge', 2 * DEVICE_BYTES), MINUTE_MS), 'ENOSPC');
+  tt.match(lines, { length: 1, 0: /writing "huge" fails with ENOSPC: .* device \(512/ });
   tt.equal((await fill(s, 'f', 3)).result, 'ok');
 });
 

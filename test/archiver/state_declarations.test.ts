@@ -104,7 +104,7 @@ t.test('only a checkpoint or a cache of the wrong shape counts as absent', async
   }
 
   t.strictSame([...absent], ['arc.sources', 'arc.changing.0123456789abcdef', 'arc.directories',
-    'arc.rescan', 'arc.once', 'arc.swept', 'arc.dormant.3', 'arc.ledgers',
+    'arc.rescan', 'arc.unreleasable', 'arc.once', 'arc.swept', 'arc.dormant.3', 'arc.ledgers',
     'arc.audit', 'arc.auditing', 'arc.verifying', 'arc.keys', 'arc.index', 'arc.index.paused',
     'arc.verified', 'arc.locks.near', 'arc.fence.10.0.0.1']);
   t.strictSame([...accepted], ['arc.cursor.copy', 'arc.reads', 'arc.audit.near', 'arc.history',

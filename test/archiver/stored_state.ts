@@ -39,6 +39,7 @@ export const RELEASED: readonly (readonly [name: string, value: object])[] = [
   ['arc.rescan', { policy: 'p', started: 1, endSeq: '2' }],
   ['arc.rescan', { policy: 'p', placement: 'q', started: 1, endSeq: '2', periodic: true }],
   ['arc.gaps', { end: ['3', '4'], gaps: [[['1', '2'], ['3', '4'], 5]] }],
+  ['arc.unreleasable', { inos: ['7'] }],
   ['arc.clock', { pairs: [[1, '2']] }],
   ['arc.reads', { r0000000000000001: 7 }],
   ['arc.once', { id: 'a.b', host: 'h', pid: 1, started: 1, at: 2, beat: 0, problems: [] }],

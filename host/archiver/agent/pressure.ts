@@ -15,13 +15,14 @@
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
 import { DEMAND, Leases, PROMISE, demandOf } from '../../observe/archive/space_protocol.js';
 import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
-import { hex16 } from '../../util/text.js';
+import { bytesText, hex16 } from '../../util/text.js';
 import { spaceWaitMsOf } from '../policy/policy.js';
 import type { StageService } from '../stage/stage.js';
 import { PolledLease } from '../state/lease.js';
 import { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
+import { describeFile } from '../store/inspect.js';
 import { HOUR_MS, MINUTE_MS } from '../tuning.js';
 import type { Position, Space } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
@@ -38,6 +39,7 @@ const VALID_BEATS = 3;
 const POLLS_PER_INTERVAL = 4;
 /** A commit or survey is followed by a pause of this multiple of its duration. */
 const PAUSE_FACTOR = 3;
+const NAMED_MAX = 3;
 
 /** This agent's entries in the file `agents`. */
 interface OwnLeases {
@@ -87,6 +89,7 @@ export class Pressure {
   private updatedMs = 0;
   /** When the state last became `off`. */
   private endedMs = -Infinity;
+  private refusedMs = -Infinity;
   private wakeup: Stop;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
@@ -206,11 +209,26 @@ export class Pressure {
       const idlePolls = (startMs - progress.atMs) / pollMs;
       this.shortfall =
         shortfallOf(this.facts(), { outlook, demands, committedSeq, wasProgressing, idlePolls });
+      await this.logRefused(demands);
     }
 
     const intervalMs = this.isOn ? pollMs / 2 : pollMs;
     if (this.shortfall.exhaustedSeq > 0n) return intervalMs;
     return Math.max(intervalMs, PAUSE_FACTOR * (clock.monotonicMs() - startMs));
+  }
+
+  /** With `capacity`, df shows room, so nothing else explains a writer's ENOSPC. */
+  private async logRefused(demands: readonly SpaceDemand[]): Promise<void> {
+    const { ctx: { clock, log, volume }, shortfall: { exhaustedSeq }, space } = this;
+    const inos = demands.filter(({ seq }) => seq > 0n && seq <= exhaustedSeq)
+      .flatMap((demand) => demand.inos).slice(0, NAMED_MAX);
+    if (inos.length === 0 || clock.monotonicMs() - this.refusedMs < MINUTE_MS) return;
+
+    this.refusedMs = clock.monotonicMs();
+    const names = await Promise.all(inos.map((ino) => describeFile(volume, ino)));
+    log.warn(`no more space can be released, so writing ${names.join(', ')} fails with ENOSPC: a `
+      + `file must fit on the data device (${bytesText(space.totalBytes)}), beside what `
+      + "'scoutfs archive status' shows as staying online");
   }
 
   /** Also removes the promises of mounts that are long gone. */

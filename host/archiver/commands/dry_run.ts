@@ -6,8 +6,9 @@ import { mapAhead } from '../../util/async.js';
 import type { Policy } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
+import type { Unreleasable } from '../reclaim/unreleasable.js';
+import { NOTHING_UNRELEASABLE, whyUnreleasable } from '../reclaim/unreleasable.js';
 import { START } from '../state/cursor.js';
-import { unexpired } from '../state/file_pins.js';
 import { isFatal } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
@@ -31,6 +32,7 @@ export interface DryRun {
   release: Amount;
   /** online data that may leave when space is needed */
   releasable: Amount;
+  unreleasable: Unreleasable;
   unreadable: number;
   space: Space;
 }
@@ -57,7 +59,7 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const result: DryRun = {
     rules: policy.rules.map(none), copy: none(), release: none(), releasable: none(), unreadable: 0,
     targets: Object.fromEntries(policy.targets.map(({ name }) => [name, none()])),
-    space: await volume.space(),
+    unreleasable: { ...NOTHING_UNRELEASABLE }, space: await volume.space(),
   };
   const { high, low, stayMs, idleMs } = policy.release;
   const { totalBytes, freeBytes } = result.space;
@@ -69,7 +71,9 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
     try {
       return await batch.use(ino, async (file) => {
         const view = await inspect(judge, file);
-        return view && { ...view, bytes: await allocatedBytes(file, view.stat) };
+        const reason = await whyUnreleasable(volume, file, view, nowMs(clock));
+        if (view === null && reason === null) return null;
+        return { view, reason, bytes: await allocatedBytes(file, view?.stat ?? await file.stat()) };
       });
     } catch (e) {
       if (isFatal(e)) throw e;
@@ -78,16 +82,18 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
     }
   });
   let inodes = 0;
-  for await (const view of views) {
+  for await (const found of views) {
     onProgress(++inodes);
+    if (found === null) continue;
+    const { view, reason, bytes } = found;
+    if (reason !== null) result.unreleasable[reason] += bytes;
     if (view === null) continue;
-    const { placement, bytes, stat: { size, dataVersion } } = view;
+    const { placement, stat: { size, dataVersion } } = view;
     for (const rule of placement.rules) add(result.rules[rule], size);
     if (size === 0 || placement.copies.length === 0) continue;
     for (const name of placement.copies) add(result.targets[name], size);
     if (view.record?.version !== dataVersion) add(result.copy, size);
-    if (!placement.release || bytes === 0) continue;
-    if (unexpired(view.pins, nowMs(clock)).length > 0) continue;
+    if (reason !== null || bytes === 0) continue;
     add(result.releasable, bytes);
     const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
     if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {

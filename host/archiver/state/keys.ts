@@ -95,6 +95,11 @@ export const STATE = {
       + 'search for them',
     ifLost: gone('the search starts again'),
   }),
+  unreleasable: stateKey('arc.unreleasable', {
+    decode: advisory(object({ inos: list(u64Of) })),
+    meaning: 'a sample of the online files that cannot be released',
+    ifLost: gone('`status` omits them until the next rescan'),
+  }),
   clock: stateKey('arc.clock', {
     decode: object({ pairs: optional(list(tuple(countOf, u64Of))) }),
     meaning: 'pairs of time and sequence number, thinned with age',

@@ -15,7 +15,8 @@ import { WARNING } from '../../disk/advice.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
-import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
+import { amountText, archiveCommand, openVolume, unreleasableTexts, withArchive, withProgress }
+  from './session.js';
 
 async function showDryRun(volume: MountedVolume, file: PolicyFile, io: CommandIo):
 Promise<number> {
@@ -47,6 +48,7 @@ Promise<number> {
   io.out(`would be copied: ${amountText(result.copy)}`);
   io.out(`would be released now: ${amountText(result.release)}`);
   io.out(`can be released when space is needed: ${amountText(result.releasable)}`);
+  for (const text of unreleasableTexts(result.unreleasable)) io.out(`would stay online: ${text}`);
   if (result.unreadable > 0) io.out(`unreadable inodes: ${result.unreadable}`);
   const shorterKeep = ctx && await keepChange(ctx, policy.keepMs);
   if (ctx !== null && shorterKeep !== null) io.out(keepChangeText(shorterKeep, ctx.now()));

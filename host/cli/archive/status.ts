@@ -6,7 +6,7 @@
 import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import { holdText } from '../../admin/operations/keep_text.js';
 import { openTipAdvice } from '../../admin/operations/summaries.js';
-import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
+import { DIFFERS, StatusReader, countUnreleasable, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { quotedPath } from '../../env/os/path_bytes.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';
@@ -15,7 +15,8 @@ import { silentLog } from '../../observe/log.js';
 import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
-import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
+import { amountText, archiveCommand, unreleasableTexts, withArchive, withProgress }
+  from './session.js';
 import { LABEL_WIDTH, hasStalledFeed, verdictLines } from './status_verdict.js';
 
 const EXAMPLES_MAX = 100;
@@ -198,6 +199,10 @@ export const statusCommand = archiveCommand({
     }
 
     const rows = isTerminal && !args.flag('verbose') ? briefLines(status) : lines(status);
+    const unreleasable = await countUnreleasable(ctx);
+    for (const text of ctx.policy.targets.length > 0 ? unreleasableTexts(unreleasable) : []) {
+      rows.push(['stays online', unreleasable.estimated ? `about ${text}` : text]);
+    }
     if (ctx.policy.quotas === true) rows.push(['quotas', "on; see 'scoutfs quota report'"]);
     for (const [label, text] of rows) io.out(`${label.padEnd(LABEL_WIDTH)} ${text}`);
     for (const problem of isTerminal ? [] : problems) {
@@ -208,7 +213,7 @@ export const statusCommand = archiveCommand({
     const lists = keys.map((key): [string, object] =>
       [key, { ...status[key],
         examples: status[key].examples.map((f) => ({ ...f, ...bytesJson('path', f.path) })) }]);
-    io.result(snakeCase({ ...status, ...Object.fromEntries(lists), problems },
+    io.result(snakeCase({ ...status, ...Object.fromEntries(lists), unreleasable, problems },
       ['targetErrors']) as object);
     return 0;
   }, { log: silentLog, mode: 'probe' }),

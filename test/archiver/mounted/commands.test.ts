@@ -108,6 +108,8 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.match(must('run', '--once'), /^copied 7 files/);
     t.strictSame(rows(must('ls', '--json', 'd/small', 'x.tmp')),
       ['d/small online copied near,far', 'x.tmp online exempt ']);
+    t.match(must('status'), /^stays online [\d.]+ KiB that the policy does not copy$/m);
+    t.match(must('policy', policy, '--dry-run'), /^would stay online: .* does not copy$/m);
   });
 
   await t.test('GNU tar and sha256sum recover the files', async (t) => {

@@ -1,0 +1,122 @@
+/**
+ * The online bytes that no release will free, by reason.
+ *
+ * A small volume is read completely. For a large one, the copy cursors and the rescan keep a sample
+ * in `arc.unreleasable`. A file's chance to be in it is its size divided by the *unit*, a fixed
+ * part of the data device. So it has every large file, and its length is bounded.
+ *
+ * Invariants
+ *   - the sample has only inode numbers, and each count inspects those files again
+ *   - the choice depends only on inode number and size, so all agents and passes agree on it
+ *   - nothing here decides whether a file is copied or released
+ */
+import { forEachLimit } from '../../util/async.js';
+import { START } from '../state/cursor.js';
+import { unexpired } from '../state/file_pins.js';
+import { STATE } from '../state/keys.js';
+import { ignoreUnlessFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { inspect } from '../store/inspect.js';
+import { isGatewayScratch } from '../volume/gateway.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { pathsOf } from '../volume/inode_snapshot.js';
+import { isQuarantined } from '../volume/state_paths.js';
+import type { Inode, InodeStat, Volume } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
+import { allocatedBytes } from './prealloc.js';
+
+const UNITS_PER_DEVICE = 500;
+/** At this length, the sample loses the files that no longer belong in it. */
+const SAMPLE_MAX = 2 * UNITS_PER_DEVICE;
+const EXACT_INODES_MAX = 2000;
+/** 2^32 divided by the golden ratio, which spreads consecutive inode numbers evenly. */
+const SPREAD = 2654435769n;
+
+export const NOTHING_UNRELEASABLE = { gatewayUploadBytes: 0, noCopyBytes: 0, neverBytes: 0,
+  pinnedBytes: 0, quarantineBytes: 0 };
+export type Unreleasable = typeof NOTHING_UNRELEASABLE;
+
+/** @param view null for a file that `inspect` ignores @returns null if nothing keeps it online */
+export async function whyUnreleasable(volume: Volume, file: Inode, view: FileView | null,
+  nowMs: number): Promise<keyof Unreleasable | null> {
+  if (view === null) {
+    const paths = file.posix.type === 'file' ? await pathsOf(volume, file, 1) : [];
+    return paths.some(isQuarantined) ? 'quarantineBytes' : null;
+  }
+  if (view.paths.every(isGatewayScratch)) return 'gatewayUploadBytes';
+  if (view.placement.copies.length === 0) return 'noCopyBytes';
+  if (!view.placement.release) return 'neverBytes';
+  return unexpired(view.pins, nowMs).length > 0 ? 'pinnedBytes' : null;
+}
+
+const isSampled = (ino: bigint, bytes: number, unitBytes: number): boolean =>
+  bytes > unitBytes * Number(BigInt.asUintN(32, ino * SPREAD)) / 2 ** 32;
+
+const unitOf = async (volume: Volume): Promise<number> =>
+  Math.ceil((await volume.space()).totalBytes / UNITS_PER_DEVICE);
+
+const readSample = async ({ state }: Context): Promise<bigint[]> =>
+  (await state.get(STATE.unreleasable))?.inos ?? [];
+
+/** @returns the files that belong in a sample, without those that cannot be read */
+async function examine(ctx: Context, inos: readonly bigint[], unitBytes: number):
+Promise<Map<bigint, { reason: keyof Unreleasable; bytes: number }>> {
+  const found = new Map<bigint, { reason: keyof Unreleasable; bytes: number }>();
+  const batch = new InodeBatch(ctx);
+  await forEachLimit(inos, batch.parallel, (ino) => batch.use(ino, async (file) => {
+    const reason = await whyUnreleasable(ctx.volume, file, await inspect(ctx, file), ctx.now());
+    if (reason === null) return;
+
+    const bytes = await allocatedBytes(file, await file.stat());
+    if (isSampled(ino, bytes, unitBytes)) found.set(ino, { reason, bytes });
+  }).then(() => undefined, ignoreUnlessFatal));
+  return found;
+}
+
+/** @returns null if there are too many */
+async function allInos(volume: Volume): Promise<bigint[] | null> {
+  const { committedSeq } = await volume.stat();
+  const inos = new Set<bigint>();
+  for (const index of [volume.inodes(START, committedSeq), volume.recentInodes(committedSeq)]) {
+    for await (const { ino } of index) if (inos.add(ino).size > EXACT_INODES_MAX) return null;
+  }
+  return [...inos];
+}
+
+export async function countUnreleasable(ctx: Context):
+Promise<Unreleasable & { estimated: boolean }> {
+  const all = await allInos(ctx.volume);
+  const unitBytes = all === null ? await unitOf(ctx.volume) : 0;
+  const found = await examine(ctx, all ?? await readSample(ctx), unitBytes);
+
+  const sums = { estimated: all === null, ...NOTHING_UNRELEASABLE };
+  // A small file also stands for those that were not chosen.
+  for (const { reason, bytes } of found.values()) sums[reason] += Math.max(bytes, unitBytes);
+  return sums;
+}
+
+/**
+ * Adds those of a walk's files that belong in the sample. It reads one inode per unit of online
+ * data. A file that an error or another agent's write leaves out returns with the next rescan.
+ */
+export async function addToSample(ctx: Context, files: ReadonlyMap<bigint, InodeStat>):
+Promise<void> {
+  if (files.size === 0) return;
+
+  const unitBytes = await unitOf(ctx.volume);
+  const chosen = [...files].flatMap(([ino, { size, onlineBlocks, offlineBlocks }]) => {
+    // What is neither online nor offline can be preallocated.
+    const bytesMax = Math.max(onlineBlocks * BLOCK_BYTES, size - offlineBlocks * BLOCK_BYTES);
+    return isSampled(ino, bytesMax, unitBytes) ? ino : [];
+  });
+  const found = await examine(ctx, chosen, unitBytes);
+  if (found.size === 0) return;
+
+  const known = await readSample(ctx);
+  let inos = [...new Set([...known, ...found.keys()])];
+  if (inos.length === known.length) return;
+
+  if (inos.length > SAMPLE_MAX) inos = [...(await examine(ctx, inos, unitBytes)).keys()];
+  await ctx.state.set(STATE.unreleasable, { inos: inos.slice(0, SAMPLE_MAX) });
+}
