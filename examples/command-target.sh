@@ -8,6 +8,10 @@ umask 077
 cd "${STORE_ROOT:-/srv/archive}/$SCOUTFS_TARGET" || exit 75
 verb=$1 key=$2
 
+# A lack of permission must not look like a missing or corrupt object.
+top=${key%%/*}
+[ ! -d "$top" ] || { [ -r "$top" ] && [ -x "$top" ]; } || exit 77
+
 case $verb in
   put)
     # The object must appear completely or not at all, and be durable before the exit.
@@ -17,9 +21,6 @@ case $verb in
     rm -f "$partial"
     exit 75 ;;
   get)
-    # A lack of permission must not look like a missing or corrupt object.
-    dir=$(dirname "$key")
-    [ -x "$dir" ] || [ ! -e "$dir" ] || exit 77
     [ -f "$key" ] || exit 66
     [ -r "$key" ] || exit 77
     [ $# -eq 2 ] && exec cat "$key"

@@ -1,6 +1,7 @@
 /**
  * The memory, folder and command targets, and streaming to several targets at once.
  */
+import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -169,6 +170,21 @@ t.test('folder: a running upload is unfinished, not listed', async (t) => {
   };
   t.match(await outcome(target.put('c/x.tar', source())), /^down/);
   t.strictSame(fs.readdirSync(join(root, 'c')), []);
+});
+
+t.test('command: the example program reports a lack of permission as a refusal', async (t) => {
+  const store = directory(t);
+  fs.mkdirSync(join(store, 't/c'), { recursive: true });
+  fs.writeFileSync(join(store, 't/c/a'), 'x', { mode: 0 });
+  const asUser = process.getuid?.() === 0 ? ['--bounding-set=-all'] : [];
+  const statusOf = (...args: string[]): number | null =>
+    spawnSync('setpriv', [...asUser, `${repoDir}/examples/command-target.sh`, ...args],
+      { env: { ...process.env, STORE_ROOT: store, SCOUTFS_TARGET: 't' } }).status;
+  t.strictSame([statusOf('get', 'c/a'), statusOf('get', 'c/b')], [77, 66]);
+
+  fs.chmodSync(join(store, 't/c'), 0);
+  t.strictSame([statusOf('get', 'c/a'), statusOf('list', 'c/a')], [77, 77]);
+  fs.chmodSync(join(store, 't/c'), 0o700);
 });
 
 t.test('command: exit codes', async (t) => {
