@@ -54,6 +54,7 @@ for mode in (os.O_WRONLY, os.O_RDWR):
     name = f'shared{os.getpid()}.{mode}'
     with open(f'{server_dir}/{name}', 'wb') as file:
         file.write(bytes(3 * RECORD_BYTES))
+        os.fchmod(file.fileno(), 0o666)
     # An NFS client would write back whole pages.
     uncached = 0 if write_dir == server_dir else os.O_DIRECT
     run_all((write_and_verify, name, 0, other_dir, os.O_WRONLY),
