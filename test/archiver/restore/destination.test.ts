@@ -6,6 +6,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { ArchiveFile } from '../../../host/api/file.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
+import { TreeWriter } from '../../../host/archiver/restore/tree_writer.js';
 import { O_TMPFILE } from '../../../host/env/os/tree_calls.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { skipUnlessNightly } from '../../lib/mounted.js';
@@ -108,14 +109,16 @@ t.test('an entry of another type is never replaced by or for a directory', async
 t.test('no hard link is made to a file that has replaced the first name', async (t) => {
   const a = new Archive(t);
   const [data] = await a.pack([a.near], 'data');
-  const [large] = await a.pack([a.near], Buffer.alloc(2 << 20));
-  a.part([archived(2, [[1, 'a'], [1, 'z']], data), line(3, DIR, [[1, 'm']]),
-    archived(4, [[3, 'large']], large)]);
+  a.part([archived(2, [[1, 'a'], [1, 'z']], data)]);
   const [first, other] = [join(a.dir, 'to/a'), join(a.dir, 'other')];
   fs.writeFileSync(other, 'other');
-  a.near.onStep = () => {
-    if (fs.existsSync(first) && fs.existsSync(other)) fs.renameSync(other, first);
-  };
+
+  // The first name is complete when the walk reaches the second one.
+  const leaf = Reflect.get(TreeWriter.prototype, 'leaf');
+  t.capture(TreeWriter.prototype, 'leaf', function (this: TreeWriter, level, entry) {
+    if (String(entry.name) === 'z') fs.renameSync(other, first);
+    return leaf.call(this, level, entry);
+  });
   t.strictSame([findings(await a.restore('/')), a.files()['z']], [['z attribute'], 'data']);
 });
 
