@@ -107,11 +107,11 @@ Promise<fs.BigIntStats> {
 
 /**
  * Creates an unnamed file in the file system of the directory `dir`.
- * @param isForStaging sets O_NOATIME, which lets root write into the reserve for staging
+ * @param isForStaging sets an agent's flags, with which root may write into the reserve for staging
  */
 export async function createTemporaryFile(dir: string | Buffer, sys: Syscalls,
   isForStaging = false): Promise<ArchiveFile> {
-  const flags = O_TMPFILE | O_RDWR | (isForStaging ? O_NOATIME : 0);
+  const flags = O_TMPFILE | O_RDWR | (isForStaging ? O_NOATIME | OPEN_OFFLINE : 0);
   const fd = await openPath(dir, flags, TEMPORARY_FILE_MODE);
   return new ArchiveFile(sys, fd, `temporary file in ${dir.toString()}`, 'r+');
 }

@@ -24,8 +24,9 @@ export interface Arch {
   readonly readSyscalls: readonly number[];
   /** The last three of those. */
   readonly copySyscalls: readonly number[];
-  /** By number: the argument that has the flags of open and openat; creat; open_by_handle_at. */
-  readonly openSyscalls: Readonly<Record<number, number | 'truncates' | 'byHandle'>>;
+  /** By number: the argument that has the flags of open and openat, or the kind of call. */
+  readonly callerSyscalls:
+  Readonly<Record<number, number | 'openTruncate' | 'openByHandle' | 'chown'>>;
   /** End of the user addresses that are accepted in ioctls. At most 2^53: they become numbers. */
   readonly addressLimit: bigint;
 }
@@ -43,7 +44,8 @@ export const ARCHITECTURES = {
     syscall: { ...COMMON_SYSCALL, ioSetup: 206, ioGetevents: 208, ioSubmit: 209 },
     readSyscalls: [0, 19, 17, 295, 327, 40, 275, 326],
     copySyscalls: [40, 275, 326],
-    openSyscalls: { 2: 1, 257: 2, 85: 'truncates', 304: 'byHandle' },
+    callerSyscalls: { 2: 1, 257: 2, 85: 'openTruncate', 304: 'openByHandle',
+      92: 'chown', 93: 'chown', 94: 'chown', 260: 'chown' },
     // With 5-level paging, mmap returns higher addresses only on explicit request.
     addressLimit: 2n ** 47n,
   },
@@ -53,7 +55,7 @@ export const ARCHITECTURES = {
     syscall: { ...COMMON_SYSCALL, ioSetup: 0, ioSubmit: 2, ioGetevents: 4 },
     readSyscalls: [63, 65, 67, 69, 286, 71, 76, 285],
     copySyscalls: [71, 76, 285],
-    openSyscalls: { 56: 2, 265: 'byHandle' },
+    callerSyscalls: { 56: 2, 265: 'openByHandle', 54: 'chown', 55: 'chown' },
     // Stack and heap usually lie just below 2^48; kernels with 52-bit addresses go further.
     addressLimit: 2n ** 52n,
   },
@@ -72,8 +74,9 @@ export const O_NOATIME = 0o1000000;
 export const O_NONBLOCK = 0o4000;
 const O_ASYNC = 0o20000;
 /**
- * Opens an offline file even where staging is off. O_ASYNC has no effect in open(2), so ordinary
- * programs do not set it. Backup programs do set O_NOATIME and O_NONBLOCK.
+ * Opens an offline file even where staging is off, and with O_NOATIME marks an agent's handle.
+ * O_ASYNC has no effect in open(2), so ordinary programs do not set it. Backup programs do set
+ * O_NOATIME and O_NONBLOCK.
  */
 export const OPEN_OFFLINE = O_NONBLOCK | O_ASYNC;
 

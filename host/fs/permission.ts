@@ -18,6 +18,7 @@ import {
 import type { Acls } from './acl_xattr.js';
 import type { Inodes } from './inode.js';
 import type { InodeRec } from './inode_item.js';
+import type { SystemCallOf } from './system_calls.js';
 import type { Caller } from './vfs.js';
 
 export const MAY_WRITE = 2;
@@ -64,9 +65,12 @@ export interface Callers {
   /** Whether the caller has the capability, in the daemon's user namespace. */
   capable(caller: Caller, capability: number): boolean;
   groups(caller: Caller): readonly number[];
+  /** The thread's file system gid, whatever the request has. */
+  ownGid?(caller: Caller): number;
   /** Judged by the process name, so the result must grant no access. */
   isSamba?(caller: Caller): boolean;
   sleepReason?(caller: Caller): Promise<SleepReason>;
+  systemCallOf?: SystemCallOf;
   /** Whether it may be using an idmapped mount of the root. Undefined without `idmap=1`. */
   mayUseMappedRoot?: ((caller: Caller) => boolean) | undefined;
 }

@@ -15,20 +15,17 @@
  * Spec: fuse.md 5.8.
  */
 import { OPEN_OFFLINE, O_APPEND, O_NOATIME, O_NOFOLLOW, O_NONBLOCK } from '../env/arch.js';
-import type { Clock } from '../env/clock.js';
-import type { OpenCall, ProgramKind } from '../env/os/open_call.js';
+import type { ProgramKind } from '../env/os/program_kind.js';
 import { isWritable } from '../fs/open_files.js';
+import type { SystemCalls } from '../fs/system_calls.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { op } from './arguments.js';
 import { O_ACCMODE, O_RDONLY } from './protocol.js';
 import type { Request } from './request.js';
 
-const CALLER_POLL_MS = 1;
-
 export class OpenWaits {
-  constructor(private readonly vfs: VfsOps, private readonly clock: Clock,
-    private readonly openCallOf: (pid: number) => OpenCall,
+  constructor(private readonly vfs: VfsOps, private readonly calls: SystemCalls,
     private readonly programKindOf: (pid: number, uid: number) => ProgramKind) {}
 
   /** Returns if the OPEN can complete. @throws Wait, ENODATA */
@@ -51,7 +48,8 @@ export class OpenWaits {
     if (kind !== 'other') return kind === 'manager';
 
     // Agents mark their handles with O_NOATIME. Most tree walkers that set it also set O_NOFOLLOW.
-    return (flags & (O_NOATIME | O_NOFOLLOW)) === O_NOATIME || this.callOf(r) === 'byHandle';
+    return (flags & (O_NOATIME | O_NOFOLLOW)) === O_NOATIME ||
+      this.calls.of(op(r), r) === 'openByHandle';
   }
 
   private checkWriter(r: Request, flags: number): void {
@@ -67,20 +65,10 @@ export class OpenWaits {
     }
   }
 
-  /** @throws Wait until the caller sleeps */
-  private callOf(r: Request): OpenCall {
-    const call = this.openCallOf(r.pid);
-    if (call === 'running') {
-      op(r).unlockAll();
-      throw new Wait(this.clock.sleep(CALLER_POLL_MS));
-    }
-    return call;
-  }
-
   private shouldWait(r: Request, flags: number): boolean {
-    const call = this.callOf(r);
+    const call = this.calls.of(op(r), r);
     // STAGE refuses a descriptor with O_APPEND.
-    if ((flags & O_APPEND) !== 0) return call !== 'truncates';
-    return call === 'keeps' && (r.uid !== 0 || (flags & O_NOATIME) === 0);
+    if ((flags & O_APPEND) !== 0) return call !== 'openTruncate';
+    return call === 'open' || (call === 'openNoAtime' && r.uid !== 0);
   }
 }

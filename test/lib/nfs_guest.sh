@@ -53,6 +53,11 @@ for v in $VERSIONS; do
   [ $(($(commits) - before)) -le 8 ]; echo "ok v$v stable write"
 done
 
+# The server's threads have all capabilities in /proc, whoever their client is.
+install -m 4777 /bin/true srv/a/program
+setpriv --reuid 2001 --regid 2001 --clear-groups fallocate -l 1M nfs4.2/program
+[ "$(stat -c %a srv/a/program)" = 777 ]; echo 'ok v4.2 fallocate clears set-uid'
+
 mkdir srv/a/dir; mkdir -m 777 srv/a/dir/sub; echo first > srv/a/dir/file
 exec 3< nfs3/dir/file 4< nfs4.2/dir/file 5< nfs3/dir/sub 6< nfs4.2/dir/sub
 expect first 'open'

@@ -141,6 +141,7 @@ t.test('the kernel\'s NFS server', { skip: skipNfs }, async (t) => {
   t.strictSame(stdout.match(/(?<=^ok )[^\r\n]*/gm), [
     ...versions.flatMap((v) =>
       ['write', 'lock', 'offline file', 'stable write'].map((step) => `${v} ${step}`)),
+    'v4.2 fallocate clears set-uid',
     ...['open', 'remount', 'other node', 'offline file', 'shared pages']
       .flatMap((step) => versions.map((v) => `${v} ${step}`)),
     'v3 fails with another fsid',

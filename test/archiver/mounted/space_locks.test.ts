@@ -6,32 +6,17 @@ import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import t from 'tap';
-import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
-import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
-import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
+import { promised, spaceWaiters } from './space_waits.js';
 
 const MIB = 1 << 20;
 const TIMEOUT_MS = 600_000;
 t.setTimeout(TIMEOUT_MS);
 const run = promisify(execFile);
-
-/** Until the mount has read the promise of an agent, writers also use the reserve. */
-async function promised(node: ClusterNode): Promise<void> {
-  await using volume = await openMountedVolume(node.mnt);
-  await using file = await volume.openPath(AGENTS_FILE);
-  while ((await file?.hiddenXattrNames())?.some((name) => name.startsWith(PROMISE)) !== true) {
-    await sleep(100);
-  }
-  // The mount reads promises during writes, at most once per second.
-  await sleep(1100);
-  await fs.promises.writeFile(join(node.mnt, 'first'), 'x');
-}
 
 void t.test('rm of a file whose writer waits does not fail the other writers',
   { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
@@ -50,8 +35,7 @@ void t.test('rm of a file whose writer waits does not fail the other writers',
     fs.writeFileSync(source, data);
     const write = (name: string): Promise<unknown> =>
       run('dd', [`if=${source}`, `of=${join(node.mnt, name)}`, 'bs=64K']);
-    const areWaiting = (writers: number): boolean => new RegExp(`^space .*requests ${writers}`, 'm')
-      .test(fs.readFileSync(node.control('debug/pending'), 'utf8'));
+    const areWaiting = (writers: number): boolean => spaceWaiters(node) === writers;
     await promised(node);
     fs.mkdirSync(join(node.mnt, 'd'));
     for (const name of ['d/a', 'd/b', 'd/c', 'd/e']) await write(name);
