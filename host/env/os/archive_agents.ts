@@ -1,8 +1,9 @@
 /**
  * Archive agents as processes. An agent keeps its mount busy, so an unmount has to stop it first.
- * Agents are recognized by their process name.
+ * An agent is a process that runs one of our commands, and has given itself the agents' name.
  */
 import * as fs from 'node:fs';
+import { basename } from 'node:path';
 import type { Clock } from '../clock.js';
 import { ownerOfRelay } from './log_relay.js';
 import { namesSafe, pidPath, readSafe, statFields } from './proc.js';
@@ -10,6 +11,7 @@ import { sendSignal } from './signal.js';
 
 /** At most 15 bytes. */
 const AGENT_NAME = 'scoutfs-archive';
+const AGENT_COMMANDS = ['archive', 'supervise', '--history-worker'];
 const POLL_MS = 20;
 const TERM_WAIT_MS = 20_000;
 const KILL_WAIT_MS = 10_000;
@@ -20,7 +22,13 @@ export function nameThisProcessAgent(): void {
 }
 
 export function isAgent(pid: number): boolean {
-  return readSafe(pidPath(pid, 'comm')).trim() === AGENT_NAME;
+  if (readSafe(pidPath(pid, 'comm')).trim() !== AGENT_NAME) return false;
+
+  // A program such as scoutfs-archive-import has that name from its file, before any command.
+  const words = readSafe(pidPath(pid, 'cmdline')).split('\0');
+  const first = words.find((w) => AGENT_COMMANDS.includes(w) || basename(w).startsWith(AGENT_NAME));
+  // An exiting process loses its command line before it closes its files.
+  return words.join('') === '' || AGENT_COMMANDS.includes(first ?? '');
 }
 
 /** The process and its ancestors; none if it has exited. */

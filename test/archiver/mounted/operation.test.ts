@@ -3,6 +3,7 @@
  * `doctor`, `report`, the dashboard, unmounting, and the systemd unit.
  */
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -65,6 +66,16 @@ void t.test('the demo', how, async (tt) => {
   tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*numbers/ });
   fs.closeSync(fd);
   tt.equal(agentsOf(rig).length, 1, 'a failed unmount leaves the agent running');
+
+  // The kernel shortens its name to that of an agent.
+  const script = join(rig.dir, 'scoutfs-archive-import');
+  fs.writeFileSync(script, '#!/bin/sh -e\nread -r line\n', { mode: 0o755 });
+  const job = spawn(script, ['scoutfs', 'archive', 'run'], { cwd: mnt });
+  const ended = once(job, 'exit');
+  tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*scoutfs-archive/ });
+  job.stdin.end('\n');
+  tt.strictSame(await ended, [0, null], "an unmount does not stop the site's script");
+
   tt.match(rig.scoutfs('umount', mnt),
     { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
