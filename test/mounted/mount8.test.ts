@@ -186,6 +186,20 @@ t.test('stacked and multiple mount points', { skip }, async (tt) => {
   tt.match(host.sh('umount.fuse.scoutfs; umount.fuse.scoutfs a b'), { status: 1, err: /usage/ });
 });
 
+t.test('unmounting a bind mount prints nothing', { skip }, async (tt) => {
+  const { rig, host } = await volumeOnHost(tt, 'bound');
+  const bound = join(rig.dir, 'bound');
+  fs.mkdirSync(bound);
+  host.mount();
+  host.must('mkdir "$1/project"', rig.mnt);
+
+  for (const place of [bound, rig.mnt]) {
+    host.must('mount --bind "$1/project" "$2"', rig.mnt, place);
+    tt.match(host.sh('umount "$1"', place), { status: 0, out: /^$/, err: /^$/ });
+  }
+  host.must('umount "$1"', rig.mnt);
+});
+
 t.test('other FUSE mounts are left to umount(8)', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'foreign');
   host.must('exec 3<>/dev/fuse; mount -i -t fuse -o ' +

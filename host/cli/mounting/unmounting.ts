@@ -197,7 +197,8 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
       `daemon's log${rest === null ? '' : `, and unmount the rest; ${rest}`}`);
   }
-  if (rest !== null) u.print(`${u.dir}: unmounted here; ${rest}`);
+  const wasBindMount = u.dir !== m.mountPoint || mountOn(u.dir)?.minor === connection?.minor;
+  if (rest !== null && !wasBindMount) u.print(`${u.dir}: unmounted here; ${rest}`);
   return remaining === null;
 }
 
