@@ -17,6 +17,7 @@ import type { TreeDirectory, TreeFile } from './tree.js';
 import type { Level, TreeOptions } from './tree_rules.js';
 import { isRecovery } from './tree_rules.js';
 import type { Leaf } from './versions.js';
+import { withoutWindowsAcl } from './user/owner_rules.js';
 import { isPublic } from './user/redaction.js';
 
 export class Destination {
@@ -58,9 +59,10 @@ export class Destination {
   }
 
   /** A user's process adapts owners and modes, and checks them itself (`user/served_tree.ts`). */
-  setPosixAttributes(file: TreeFile, inode: InodeLine, attempt: Attempt): Promise<void> {
-    const readsBack = !this.isScoutfs && this.o.userUid === undefined;
-    return setPosixAttributes(file, inode, this.scope, attempt, readsBack);
+  async setPosixAttributes(file: TreeFile, inode: InodeLine, attempt: Attempt): Promise<void> {
+    const isRoot = this.o.userUid === undefined;
+    const line = isRoot ? inode : await withoutWindowsAcl(file, inode);
+    await setPosixAttributes(file, line, this.scope, attempt, isRoot && !this.isScoutfs);
   }
 
   async removeExtraXattrs(file: TreeFile, place: Place | null, inode: InodeLine):

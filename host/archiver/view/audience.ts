@@ -216,7 +216,8 @@ export class Audience {
   /** `restore` denies nothing to the owner of a version who still owns the inode. */
   private async ofLiveOwner(line: InodeLine, shown: Protection): Promise<Protection> {
     const now = await this.live?.inode(line.ino);
-    return now?.uid === shown.uid ? onlyOwner(shown) : onlyRoot(shown);
+    if (now?.uid !== shown.uid) return onlyRoot(shown);
+    return narrow(onlyOwner(shown), { states: [now], gates: [] });
   }
 
   /** @param untilMs after this time the result is useless, so it gives up and denies access */
@@ -264,7 +265,7 @@ export class Audience {
     const unmoved = new Set((await liveAt(succession.lastPaths)).map(({ ino }) => ino));
     const isKnown = succession.isContinued && !isUnsettled &&
       same.every((state) => unmoved.has(state.ino) && typeOf(state) === typeOf(line));
-    const narrowed = !isKnown ? onlyRoot(shown) : narrow(shown, {
+    const narrowed = narrow(isKnown ? shown : { ...onlyOwner(shown), uid: NO_ACCESS.uid }, {
       states: [...succession.states, ...later].filter((state) => typeOf(state) === typeOf(line)),
       gates: [...succession.gates, ...await liveAt(succession.gatePaths)]
         .filter((gate) => typeOf(gate) === 'directory'),

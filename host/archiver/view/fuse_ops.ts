@@ -19,7 +19,7 @@ import type { ErrnoName } from '../../observe/errors.js';
 import { ERRNO, asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { Protection } from '../restore/user/rights.js';
-import { ACCESS_ACL, archivedProtection } from '../restore/user/rights.js';
+import { ACCESS_ACL, WINDOWS_ACL, archivedProtection } from '../restore/user/rights.js';
 import { AccessLog } from './access_log.js';
 import { DOS_ATTRIB, attrOf, dosAttribForSamba, seek, xattrsOf } from './attributes.js';
 import { Audience } from './audience.js';
@@ -36,6 +36,7 @@ import {
   EMPTY, attrReply, entryReply, offsetReply, openReply, sizedReply, statfsReply, statxReply,
 } from './replies.js';
 import type { ViewSource } from './source.js';
+import { intersect } from './windows_acl.js';
 
 const { OP } = P;
 
@@ -130,6 +131,11 @@ export class ViewOps {
       const { errno, message } = asScoutfsError(e);
       const hasName = r.opcode === OP.LOOKUP && errno !== 'ENAMETOOLONG' && errno !== 'EINVAL';
       const name = hasName ? nameIn(r, 0) : null;
+      // Samba takes any error for a missing Windows ACL, and would then go by the mode.
+      const xattr = r.opcode === OP.GETXATTR && !r.replied ? nameIn(r, P.GETXATTR_IN.END) : null;
+      if (this.o.isShared && xattr?.toString() === WINDOWS_ACL) {
+        this.send(r, sizedReply(intersect([]), r.u32(P.GETXATTR_IN.SIZE)));
+      }
       if (!r.replied) this.channel.replyError(r, known.includes(errno) ? ERRNO[errno] : ERRNO.EIO);
       if (errno === 'ENAMETOOLONG') return;
       this.accessLog.failed(r.uid, P.OP_NAMES[r.opcode] ?? '', id, name, message);
@@ -233,8 +239,8 @@ export class ViewOps {
   private async getxattr(node: ViewNode, r: Request): Promise<Reply> {
     const { line } = node;
     const name = nameIn(r, P.GETXATTR_IN.END).toString('latin1');
-    const protection =
-      name === ACCESS_ACL ? await this.protection(node, r) : archivedProtection(line);
+    const isAcl = name === ACCESS_ACL || name === WINDOWS_ACL;
+    const protection = isAcl ? await this.protection(node, r) : archivedProtection(line);
     const stored = xattrsOf(line, protection, this.o.isShared).get(name);
 
     const isForSamba = name === DOS_ATTRIB && this.o.isSambaThread(r.pid, r.uid);

@@ -23,7 +23,7 @@ import { unless } from '../restore/directory.js';
 import { CLOSED_DIRECTORY } from '../restore/user/current_permissions.js';
 import type { KnownParts } from '../restore/user/known_parts.js';
 import type { Protection } from '../restore/user/rights.js';
-import { ACCESS_ACL } from '../restore/user/rights.js';
+import { ACCESS_ACL, WINDOWS_ACL } from '../restore/user/rights.js';
 import type { ArchiveId } from '../state/state.js';
 import { readIdAndPolicy } from '../state/state.js';
 import { typeOf } from '../volume/file_type.js';
@@ -71,8 +71,9 @@ async function borrow(mountPoint: string): Promise<OpenVolume> {
 }
 
 async function stateOf(ino: bigint, { type, nlink, mode, uid, gid }: PosixStat, crtime: bigint,
-  acl: Buffer | null, links: () => Promise<Link[]> | Link[]): Promise<LiveState> {
-  const protection = { mode, uid, gid, acl: acl && Buffer.from(acl) };
+  acls: readonly (Buffer | null)[], links: () => Promise<Link[]> | Link[]): Promise<LiveState> {
+  const [acl = null, windowsAcl] = acls.map((value) => (value ? Buffer.from(value) : undefined));
+  const protection = { mode, uid, gid, acl, windowsAcl };
   if (type !== 'directory' && nlink > NAMES_MAX) {
     return { ino: Number(ino), crtime, ...onlyOwner(protection), parents: [] };
   }
@@ -86,17 +87,18 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
   const [described = null] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
   if (described !== null) {
     const { posix, stat, xattrs, links } = described;
-    const acl = xattrs.get(ACCESS_ACL)?.value ?? null;
-    return await stateOf(ino, posix, stat.crtimeNs, acl, () => links);
+    const acls = [ACCESS_ACL, WINDOWS_ACL].map((name) => xattrs.get(name)?.value ?? null);
+    return await stateOf(ino, posix, stat.crtimeNs, acls, () => links);
   }
 
   await using file = await volume.open(ino);
   if (file === null) return null;
 
-  const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
+  const acls =
+    [await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP'), await file.getXattr(WINDOWS_ACL)];
   const hasCrtime = file.posix.type === 'file' || file.posix.type === 'directory';
   const crtime = hasCrtime ? (await file.stat()).crtimeNs : 0n;
-  return await stateOf(ino, file.posix, crtime, acl, () => volume.links(ino));
+  return await stateOf(ino, file.posix, crtime, acls, () => volume.links(ino));
 }
 
 const joined = (names: readonly Buffer[]): Buffer =>

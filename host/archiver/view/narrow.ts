@@ -11,6 +11,7 @@
  *   - a file that may not be read may not be executed, because NFS lets an executor read it
  *   - the result has an ACL if the input has one. The kernel asks for the mode and the ACL
  *     separately, and without an ACL it would give the mask's rights to the owning group.
+ *   - Samba checks no Windows ACL of the directories on a path, so the mode enforces a later one
  */
 import type { Acl, AclEntry } from '../../core/acl.js';
 import {
@@ -20,6 +21,7 @@ import {
 import type { Protection } from '../restore/user/rights.js';
 import { ALL, READ, SEARCH } from '../restore/user/rights.js';
 import { typeOf } from '../volume/file_type.js';
+import { intersect } from './windows_acl.js';
 
 const ROOT_UID = 0;
 const RWX = 0o7;
@@ -122,7 +124,7 @@ function restrict(shown: Protection, allowed: (entry: AclEntry) => number): Prot
   const entries = after.map((entry) =>
     (isClosed && entry.tag === ACL_MASK ? { ...entry, perm: 0 } : entry));
 
-  return { uid: shown.uid, gid: shown.gid, mode: modeOf(entries, shown.mode),
+  return { ...shown, mode: modeOf(entries, shown.mode),
     acl: shown.acl && Buffer.from(encodeAcl(entries)) };
 }
 
@@ -131,7 +133,18 @@ export function onlyOwner(shown: Protection): Protection {
 }
 
 export function onlyRoot(shown: Protection): Protection {
-  return { ...onlyOwner(shown), uid: ROOT_UID };
+  return { ...onlyOwner(shown), uid: ROOT_UID, windowsAcl: shown.windowsAcl && intersect([]) };
+}
+
+/** Leaves the entry to its owner if its Windows ACL cannot express the limits. */
+function narrowWindowsAcl(shown: Protection, { states, gates }: Limits): Protection {
+  const acls = [shown, ...states].flatMap(({ windowsAcl }) => windowsAcl ?? []);
+  const windowsAcl = acls.length === 0 ? undefined : intersect(acls);
+
+  const isExact = windowsAcl === undefined || (acls.length > states.length &&
+    (typeOf(shown) !== 'directory' || windowsAcl.equals(intersect(acls.slice(0, 1)))));
+  const isOpen = isExact && gates.every((gate) => gate.windowsAcl === undefined);
+  return { ...isOpen ? shown : onlyOwner(shown), windowsAcl };
 }
 
 /** Root replaces the owner after a chown, or if the owner may not search one of the gates. */
@@ -140,7 +153,7 @@ export function narrow(shown: Protection, limits: Limits): Protection {
   const states = limits.states.map(grantsOf);
   const gates = limits.gates.map(grantsOf);
 
-  const narrowed = restrict(shown, (entry) => {
+  const narrowed = restrict(narrowWindowsAcl(shown, limits), (entry) => {
     const least = (later: Grants): number => leastOfClass(entry, shown.gid, own, later);
     if (gates.some((gate) => (least(gate) & SEARCH) === 0)) return 0;
     return states.reduce((rights, state) => rights & least(state), RWX);
@@ -155,6 +168,7 @@ export function narrow(shown: Protection, limits: Limits): Protection {
 export function mayGrantMore(after: Protection, before: Protection): boolean {
   const own = grantsOf(after);
   const earlier = grantsOf(before);
+  if (after.windowsAcl?.toString('hex') !== before.windowsAcl?.toString('hex')) return true;
   return after.uid !== before.uid || entriesOf(after).filter(isClass).some((entry) =>
     (entry.perm & ALL & ~leastOfClass(entry, after.gid, own, earlier)) !== 0);
 }

@@ -150,8 +150,8 @@ export class RecordedLimits {
     const heirDirectories = new Set<number>();
     for (const holder of new Set([dir, ...parent.heirDirectories])) {
       for await (const [ino, states] of this.heirsIn(tree, { dir: holder, name }, holder !== dir)) {
-        for (const { mode, uid, gid, acl } of states) {
-          const protection = { mode, uid, gid, acl };
+        for (const { mode, uid, gid, acl, windowsAcl } of states) {
+          const protection = { mode, uid, gid, acl, windowsAcl };
           heirs.set(protectionKey(protection), protection);
           if (typeOf(protection) === 'directory') heirDirectories.add(ino);
         }

@@ -58,8 +58,8 @@ interface Subject<T> {
   parse(record: string): Pick<Run<T>, 'key' | 'value'>;
 }
 
-export function protectionKey({ mode, uid, gid, acl }: Protection): string {
-  return `${mode} ${uid} ${gid} ${acl?.toString('latin1') ?? ''}`;
+export function protectionKey({ mode, uid, gid, acl, windowsAcl }: Protection): string {
+  return [mode, uid, gid, acl?.toString('base64'), windowsAcl?.toString('base64')].join();
 }
 
 export const hasLink = ({ links }: RecordedState, { dir, name }: Link): boolean =>

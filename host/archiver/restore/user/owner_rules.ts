@@ -10,14 +10,17 @@
  */
 import type { InodeLine } from '../../catalogue/line.js';
 import { typeOf } from '../../volume/file_type.js';
+import { unless } from '../directory.js';
 import { Problem } from '../report.js';
 import type { TreeDirectory, TreeFile } from '../tree.js';
 import { looksUnfinished } from '../tree.js';
-import { READ, SEARCH, WRITE, archivedProtection, grants } from './rights.js';
+import { ACCESS_ACL, READ, SEARCH, WINDOWS_ACL, WRITE, archivedProtection, grants }
+  from './rights.js';
 import type { UserAccess } from './user_access.js';
 
 const SETGID = 0o2000;
 const STICKY = 0o1000;
+const GROUP_AND_OTHERS = 0o077;
 
 const notYours = (uid: number | bigint): Problem => new Problem('denied',
   `it belongs to uid ${uid}, so you may not write over it; use --to for another destination`);
@@ -28,6 +31,16 @@ function needsGroup(inode: InodeLine): boolean {
   // With an ACL, the group bits are its mask.
   if (gid === 0 && acl === null) return false;
   return ((mode >> 3) & 0o7) !== (mode & 0o7);
+}
+
+/** Only root can set a Windows ACL, and Samba goes by the mode of an entry that has lost it. */
+export async function withoutWindowsAcl(file: TreeFile, inode: InodeLine): Promise<InodeLine> {
+  if (archivedProtection(inode).windowsAcl === undefined) return inode;
+
+  const isKept = await unless(file.getXattr(WINDOWS_ACL), 'EOPNOTSUPP') !== null;
+  const omitted = isKept ? [WINDOWS_ACL] : [WINDOWS_ACL, ACCESS_ACL];
+  return { ...inode, mode: isKept ? inode.mode : inode.mode & ~GROUP_AND_OTHERS,
+    xattrs: inode.xattrs.filter(({ name }) => !omitted.includes(name.toString())) };
 }
 
 export class OwnerRules {

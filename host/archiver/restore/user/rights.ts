@@ -15,10 +15,13 @@ export const [READ, WRITE, SEARCH] = [4, 2, 1];
 export const ALL = READ | SEARCH;
 
 export const ACCESS_ACL = 'system.posix_acl_access';
-const ACL_NAME = Buffer.from(ACCESS_ACL);
+export const WINDOWS_ACL = 'security.NTACL';
+const [ACL_NAME, WINDOWS_ACL_NAME] = [Buffer.from(ACCESS_ACL), Buffer.from(WINDOWS_ACL)];
 
 export interface Protection extends Pick<InodeLine, 'mode' | 'uid' | 'gid'> {
   acl: Buffer | null;
+  /** Only Samba enforces it. */
+  windowsAcl?: Buffer | undefined;
 }
 
 export interface LiveInode extends Protection {
@@ -40,7 +43,8 @@ export function rightsUnder(user: Peer, inode: Protection): number {
 
 export function archivedProtection({ mode, uid, gid, xattrs }: InodeLine): Protection {
   const acl = xattrs.find(({ name }) => name.equals(ACL_NAME))?.value ?? null;
-  return { mode, uid, gid, acl };
+  const windowsAcl = xattrs.find(({ name }) => name.equals(WINDOWS_ACL_NAME))?.value;
+  return { mode, uid, gid, acl, windowsAcl };
 }
 
 export function rightsTo(user: Peer, inode: InodeLine): number {

@@ -37,7 +37,7 @@ import { CLOSED_DIRECTORY } from './current_permissions.js';
 import { NO_KNOWN_PARTS } from './known_parts.js';
 import { PermissionHistory } from './permission_history.js';
 import { inodeKey } from './revocations.js';
-import { ALL, READ, SEARCH, rightsTo } from './rights.js';
+import { ALL, READ, SEARCH, WINDOWS_ACL, rightsTo } from './rights.js';
 import { Successors } from './successors.js';
 
 const CACHED_DIRECTORIES = 50_000;
@@ -146,7 +146,7 @@ export class UserAccess implements Access {
     return inode.uid !== this.user.uid && looksUnfinished(inode);
   }
 
-  /** A line without privileged attributes. Its records locate the data and are never restored. */
+  /** A line without privileged attributes. Its records and its Windows ACL are never restored. */
   visible(inode: InodeLine, isReadable = true): InodeLine {
     const named = (test: (name: string) => boolean): InodeLine['xattrs'] =>
       inode.xattrs.filter(({ name }) => test(name.toString('latin1')));
@@ -154,7 +154,7 @@ export class UserAccess implements Access {
       ...named((name) => name === CONFLICT || parseRecordName(name) !== null ||
         (isReadable && name.startsWith('user.'))),
       // An ACL can remove the write permission that setting the others needs.
-      ...named((name) => name.startsWith('system.posix_acl_')),
+      ...named((name) => name.startsWith('system.posix_acl_') || name === WINDOWS_ACL),
     ] };
   }
 
