@@ -120,9 +120,8 @@ create() {
   setfattr -x security.NTACL /mnt/archive/$share/{,live-}added/f
   chmod 666 /mnt/archive/$share/{,live-}added/f
 
-  # The view hides this bit, so the hash of the POSIX permissions differs there.
-  chmod g+s /mnt/archive/$share/narrowed/f
-  acl narrowed/f "$(deny bin),ACL:S-1-1-0:0/0/0x001f01ff"
+  # The right to read xattrs maps to r. The view drops a bare w, which changes the ACL's hash.
+  acl narrowed/f "$(allow daemon sys),ACL:$(sid bin):0/0/0x00000008,ACL:$(sid games):0/0/0x00000002"
 }
 restrict() {
   acl $1file/f "$(allow daemon sys)"

@@ -73,7 +73,7 @@ void t.test('the demo', how, async (tt) => {
   const job = spawn(script, ['scoutfs', 'archive', 'run'], { cwd: mnt });
   const ended = once(job, 'exit');
   tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*scoutfs-archive/ });
-  job.stdin.end('\n');
+  job.stdin.on('error', () => undefined).end('\n');
   tt.strictSame(await ended, [0, null], "an unmount does not stop the site's script");
 
   tt.match(rig.scoutfs('umount', mnt),
