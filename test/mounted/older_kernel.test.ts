@@ -29,6 +29,10 @@ sync; echo first >mnt/f; sync; echo second >>mnt/f; sync
 kill -9 $(cut -d' ' -f1 /run/scoutfs/.mounts/*/pid); while stat -f mnt >/dev/null 2>&1; do :; done
 $s mount -o metadev_path=meta,quorum_slot_nr=0,kernel_inodes_max=1000 data mnt
 ${nightly() ? INODE_LIMIT : ''}
+insmod $(find ${process.env['UML'] ?? ''}/usr/lib/uml/modules -name overlay.ko)
+mkdir lower root mnt/upper mnt/work
+echo lower >lower/a; mount -t overlay -o lowerdir=lower,upperdir=mnt/upper,workdir=mnt/work x root
+echo upper >>root/a; xargs <root/a; umount root
 cat mnt/f
 $s umount mnt; ls -A mnt | wc -l
 helpers() { cat /proc/*/comm 2>/dev/null | grep -c scoutfs-sync || :; }
@@ -49,6 +53,7 @@ t.test('a volume under Linux 6.1', { skip }, (tt) => {
     tt.match(output, /^6\.1\.\d+$/m);
     tt.match(output, /^text\nmore\ntext\nmore\nmnt: c d e mnt\/d: b$/m);
     if (nightly()) tt.match(output, /^creates ok\nlinks ok\ndirectories ok\nhandles ok\nintact$/m);
+    tt.match(output, /^lower upper$/m, 'a file stays valid after its copy-up into an overlay');
     tt.match(output, /^first\nsecond\n0\nhelpers 0$/m, 'sync(2) commits, and its helper exits');
   }
   tt.end();
