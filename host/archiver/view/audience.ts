@@ -35,8 +35,8 @@ import type { Succession } from './recorded_lives.js';
 import { RecordedLives, mayBeSame } from './recorded_lives.js';
 import { RecordedStates } from './recorded_states.js';
 import type { ViewSource } from './source.js';
-import type { Tree } from './tree.js';
-import { linksOf } from './tree_records.js';
+import type { Tree } from '../catalogue/history/tree.js';
+import { linksOf } from '../catalogue/history/tree_records.js';
 import { VerifiedParts } from './verified_parts.js';
 
 /** With the volume's cache and the kernel's, of 1 s each, a chmod takes effect within 5 s. */

@@ -30,7 +30,7 @@ import type { Source } from './contents_pieces.js';
 import { PieceCache, pieceAt } from './contents_pieces.js';
 import { ReadAhead, Stream } from './contents_read_ahead.js';
 import type { History } from './history.js';
-import type { Tree } from './tree.js';
+import type { Tree } from '../catalogue/history/tree.js';
 
 const CACHE_BYTES = 128 << 20;
 

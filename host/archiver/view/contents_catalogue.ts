@@ -31,7 +31,7 @@ import type { FileRecord, Segment } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import type { Listing } from './listing.js';
-import { lineRange, nameRange } from './tree_records.js';
+import { lineRange, nameRange } from '../catalogue/history/tree_records.js';
 
 const LEDGER_BYTES_MAX = 16 << 20;
 /** The memory of a decoded ledger besides its xattrs. */

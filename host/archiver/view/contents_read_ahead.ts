@@ -18,7 +18,7 @@ import type { Cut, PieceCache, Source } from './contents_pieces.js';
 import { pieceAt } from './contents_pieces.js';
 import type { History } from './history.js';
 import type { Listing } from './listing.js';
-import type { DirectoryEntry, Tree } from './tree.js';
+import type { DirectoryEntry, Tree } from '../catalogue/history/tree.js';
 
 /** Each byte that is read earns this much read-ahead. */
 const GROWTH = 4;

@@ -18,7 +18,7 @@ import {
   treeNameOf,
 } from './nodes.js';
 import { TIME_PREFIX } from './times.js';
-import type { Tree } from './tree.js';
+import type { Tree } from '../catalogue/history/tree.js';
 
 const DIRECTORIES_MAX = 1000;
 /** The `d_type` of a directory entry is the type in its mode. */

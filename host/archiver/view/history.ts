@@ -15,13 +15,13 @@ import type { PartStore } from '../catalogue/part_store.js';
 import { findOutdated } from '../restore/outdated_policy.js';
 import type { Recovery } from '../restore/recovery.js';
 import { PartLister, Superseded } from './history_parts.js';
-import { Shared } from './history_shared.js';
-import type { Progress } from './history_tables.js';
-import { Tables } from './history_tables.js';
+import { Shared } from '../catalogue/history/shared.js';
+import type { Progress } from '../catalogue/history/tables.js';
+import { Tables } from '../catalogue/history/tables.js';
 import type { Lasting } from './listing.js';
 import { Listing } from './listing.js';
 import { Slots } from './times_slots.js';
-import { TreeCaches } from './tree.js';
+import { TreeCaches } from '../catalogue/history/tree.js';
 
 /** For a table that was replaced, for its successor being corrupt, and for the result. */
 const ATTEMPTS = 3;

@@ -1,39 +1,30 @@
 /**
  * The catalogue as one listing of the targets shows it: its times, their trees, and its records.
  *
- * The footers of the tables have the part headers, so the rules of `restore` for times and chains
- * (`catalogue/chain.ts`) run here without reading a part.
- *
  * Invariants
  *   - a listing never changes
  *   - a tree is given only if this listing has its whole chain, whatever the caches hold
  *   - the newest state does not go back in time because a target has become unreachable
- *   - a part with invalid lines counts as missing, because the index lacks those lines
  */
 import { nowMs } from '../../observe/archive/stored.js';
-import { ScoutfsError, assert, errnoError } from '../../observe/errors.js';
+import type { ScoutfsError } from '../../observe/errors.js';
+import { assert, errnoError } from '../../observe/errors.js';
 import type { Chain } from '../catalogue/chain.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
-import type { Share } from '../catalogue/index/records.js';
-import { parseLineRecord, scanShareRanges } from '../catalogue/index/records.js';
-import type { IndexedPart, KeyRange } from '../catalogue/index/table.js';
-import { ROOT_INO } from '../catalogue/line.js';
+import type { ScannerSource } from '../catalogue/history/scanner.js';
+import { Scanner } from '../catalogue/history/scanner.js';
 import { Lineage } from '../catalogue/lineage.js';
-import type { PartContents, PartName } from '../catalogue/part.js';
-import { decodeBase, nameOfId, numberOfId, timelineOf } from '../catalogue/part.js';
-import type { ListedPart, PartStore } from '../catalogue/part_store.js';
-import { hasOrderedTimes } from '../catalogue/part_times.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId, numberOfId, timelineOf } from '../catalogue/part.js';
+import type { ListedPart } from '../catalogue/part_store.js';
 import { replay } from '../catalogue/replay.js';
 import { inHistoryOrder } from '../catalogue/tips.js';
 import type { Recovery } from '../restore/recovery.js';
-import { merged } from '../spill/sorter.js';
-import type { Shared } from './history_shared.js';
-import type { Tables } from './history_tables.js';
+import type { Tables } from '../catalogue/history/tables.js';
 import { interimParts, listedTimes, namesOf } from './times.js';
 import type { Slots } from './times_slots.js';
-import type { TreeCaches } from './tree.js';
-import { Tree } from './tree.js';
-import { lineRange } from './tree_records.js';
+import type { TreeCaches } from '../catalogue/history/tree.js';
+import { Tree } from '../catalogue/history/tree.js';
 
 /** What outlasts a listing. */
 export interface Lasting {
@@ -42,42 +33,16 @@ export interface Lasting {
   caches: TreeCaches;
 }
 
-export interface ListingSource {
+export interface ListingSource extends ScannerSource {
   recovery: Recovery;
-  store: PartStore;
-  shares: readonly Share[];
-  /** The scratch files of the shares, and the targets. */
-  resources: readonly Shared[];
-}
-
-/** With the lowest and the highest number of its parts. */
-interface BoundedShare extends Share {
-  first: number;
-  last: number;
-}
-
-function withBounds(share: Share): BoundedShare {
-  const numbers = [...share.parts.keys()].map(numberOfId).sort((a, b) => a - b);
-  return { ...share, first: numbers[0] ?? 0, last: numbers.at(-1) ?? 0 };
 }
 
 /** In the order of the history, for the ids of parts from different listings. */
 const isBefore = (a: string, b: string): boolean => timelineOf(a) + a < timelineOf(b) + b;
 
-/** `merged` would wait for the first batch of each source in turn. */
-async function started(batches: AsyncIterator<string[], void>):
-Promise<AsyncIterator<string[], void>> {
-  const first = [await batches.next()];
-  return { next: async () => first.pop() ?? batches.next() };
-}
-
-export class Listing {
+export class Listing extends Scanner {
   /** Its targets are those of `store`. */
   readonly recovery: Recovery;
-  /** Reading a part from it gives only the header, and costs no request. */
-  readonly store: PartStore;
-  /** Of the parts that are readable and valid, by id. */
-  readonly headers = new Map<string, IndexedPart>();
   /** These three have all listed parts. `tree` fails for those without a complete chain. */
   readonly bySlot = new Map<number, ListedPart>();
   readonly byName = new Map<string, ListedPart>();
@@ -88,8 +53,6 @@ export class Listing {
   readonly unbroken = new Set<string>();
   /** The parts that the view lists, in the order of the history. Each has a tree. */
   times: readonly ListedPart[] = [];
-  private readonly resources: readonly Shared[];
-  private readonly shares: readonly BoundedShare[];
   private readonly slots = new Map<string, number>();
   /** The ids of the parts that have a tree, and the lowest position among them. */
   private readonly complete = new Set<string>();
@@ -97,17 +60,12 @@ export class Listing {
   /** The id of a part after `latest` that an earlier listing had on a target that is now down. */
   private outOfReach: string | null = null;
 
-  private constructor({ recovery, store, shares, resources }: ListingSource,
-    readonly lasting: Lasting, earlier: Listing | undefined) {
-    this.recovery = recovery;
-    this.resources = resources;
-    this.store = store.withReader((part) => Promise.resolve(this.contentsOf(part)));
-    this.shares = shares.map(withBounds);
-    for (const { parts } of shares) {
-      for (const [id, part] of parts) if (!part.flawed) this.headers.set(id, part);
-    }
+  private constructor(source: ListingSource, readonly lasting: Lasting,
+    earlier: Listing | undefined) {
+    super(source, lasting.tables);
+    this.recovery = source.recovery;
 
-    const parts = inHistoryOrder(store.parts);
+    const parts = inHistoryOrder(this.store.parts);
     this.names = namesOf(parts, earlier?.names);
     for (const part of parts) {
       const slot = earlier?.slots.get(part.id) ?? lasting.slots.claim(part);
@@ -124,23 +82,6 @@ export class Listing {
     await listing.findLatest(earlier);
     await listing.findTimes();
     return listing;
-  }
-
-  /**
-   * Keeps the scratch tables and the targets of this listing open, although a newer one exists.
-   * @returns the function that ends this
-   * @throws BAD_INDEX if it is too late for that
-   */
-  hold(): () => Promise<void> {
-    const { resources } = this;
-    if (!resources.every(({ isOpen }) => isOpen)) {
-      throw new ScoutfsError('BAD_INDEX', 'EIO', { message: 'the index has been replaced' });
-    }
-
-    for (const resource of resources) resource.hold();
-    return async () => {
-      for (const resource of resources) await resource.release();
-    };
   }
 
   /** Whether `tree` succeeds for a part. */
@@ -191,59 +132,6 @@ export class Listing {
     const { caches } = this.lasting;
     const ids = await caches.chains.getOrCompute(id, () => this.chainOf(id), ({ size }) => size);
     return new Tree(this, head, this.headers.get(id)?.base ?? 0, ids, caches);
-  }
-
-  /**
-   * The records in the ranges, in key order and in batches. They come from the tables that have a
-   * part with a number from `first` to `last`, so the caller must still check each record's part.
-   * @param ranges ascending and disjoint
-   * @throws BAD_INDEX, TargetError: see `History.attempt`
-   */
-  async *scan(ranges: readonly KeyRange[], first: number, last = Infinity):
-  AsyncGenerator<string[], void, undefined> {
-    const shares = this.shares.filter((share) => share.last >= first && share.first <= last);
-    const release = this.hold();
-    try {
-      const scans = shares.map((share) => started(this.scanShare(share, ranges)));
-      await Promise.allSettled(scans);
-      yield* merged(await Promise.all(scans));
-    } finally {
-      await release();
-    }
-  }
-
-  private async *scanShare(share: Share, ranges: readonly KeyRange[]):
-  AsyncGenerator<string[], void, undefined> {
-    try {
-      yield* scanShareRanges(share, ranges);
-    } catch (e) {
-      this.lasting.tables.reportFailure(share.table, e);
-      throw e;
-    }
-  }
-
-  private contentsOf({ id }: ListedPart, lines: string[] = []): PartContents | null {
-    const indexed = this.headers.get(id);
-    if (indexed === undefined) return null;
-
-    const { previous, size } = indexed;
-    const header = { archive: this.store.archive, id, previous, ...decodeBase(indexed) };
-    return { header, size, batches: () => [lines] };
-  }
-
-  /** If a clock was wrong, `selectHead` takes the volume's age from the root in the last part. */
-  private async storeForTimes(): Promise<PartStore> {
-    const { store } = this;
-    const last = store.parts.at(-1);
-    if (last === undefined || hasOrderedTimes(store.parts)) return store;
-
-    const { id, number } = last;
-    const lines: string[] = [];
-    for await (const records of this.scan([lineRange(ROOT_INO, number, number)], number, number)) {
-      for (const { part, line } of records.map(parseLineRecord)) if (part === id) lines.push(line);
-    }
-    return store.withReader((part) =>
-      Promise.resolve(this.contentsOf(part, part.id === id ? lines : [])));
   }
 
   private async findLatest(earlier: Listing | undefined): Promise<void> {

@@ -28,8 +28,8 @@ import { STATE_DIR } from '../volume/state_paths.js';
 import type { Listing } from './listing.js';
 import { TIME_PREFIX } from './times.js';
 import { SLOT_BITS } from './times_slots.js';
-import type { Tree } from './tree.js';
-import { lineRange } from './tree_records.js';
+import type { Tree } from '../catalogue/history/tree.js';
+import { lineRange } from '../catalogue/history/tree_records.js';
 
 /** The mount point. */
 export const TOP = 1n;

@@ -19,8 +19,8 @@ import type { Path } from './paths.js';
 import { ROOT_PATH, pathBelow } from './paths.js';
 import type { RecordedState, RecordedStates, StateRun } from './recorded_states.js';
 import { hasLink, protectionKey, runKey } from './recorded_states.js';
-import type { Tree } from './tree.js';
-import { linksOf } from './tree_records.js';
+import type { Tree } from '../catalogue/history/tree.js';
+import { linksOf } from '../catalogue/history/tree_records.js';
 import type { Deferral, VerifiedParts } from './verified_parts.js';
 
 /** Of each cache, in states, names and inode numbers. */

@@ -18,7 +18,7 @@ import type { InodeLine, Link } from '../catalogue/line.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Protection } from '../restore/user/rights.js';
 import { archivedProtection } from '../restore/user/rights.js';
-import { lineOf, lineRange, nameRange } from './tree_records.js';
+import { lineOf, lineRange, nameRange } from '../catalogue/history/tree_records.js';
 import type { VerifiedParts } from './verified_parts.js';
 
 const CACHED_BYTES_MAX = 16 << 20;

@@ -5,7 +5,7 @@ import type { Protection } from '../../../host/archiver/restore/user/rights.js';
 import { READ, SEARCH } from '../../../host/archiver/restore/user/rights.js';
 import type { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import type { Listing } from '../../../host/archiver/view/listing.js';
-import type { Tree } from '../../../host/archiver/view/tree.js';
+import type { Tree } from '../../../host/archiver/catalogue/history/tree.js';
 import { typeOf } from '../../../host/archiver/volume/file_type.js';
 import { STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import {

@@ -4,7 +4,7 @@ import t from 'tap';
 import { PATH_BYTES } from '../../../host/api/filesystem.js';
 import { READ } from '../../../host/archiver/restore/user/rights.js';
 import { LiveVolume } from '../../../host/archiver/view/live_volume.js';
-import { Tree } from '../../../host/archiver/view/tree.js';
+import { Tree } from '../../../host/archiver/catalogue/history/tree.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { archive } from '../restore/site.js';

@@ -5,7 +5,7 @@ import { ROOT_INO, encodeLine } from '../../../host/archiver/catalogue/line.js';
 import type { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
 import type { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { History } from '../../../host/archiver/view/history.js';
-import type { DirectoryEntry, Tree } from '../../../host/archiver/view/tree.js';
+import type { DirectoryEntry, Tree } from '../../../host/archiver/catalogue/history/tree.js';
 import { typeOf } from '../../../host/archiver/volume/file_type.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 

@@ -9,25 +9,25 @@
  *     listing still has it. Otherwise the keeper has replaced it, and its successor is cheaper.
  *   - a scratch file is closed once no listing that has it is in use
  */
-import type { Clock } from '../../env/clock.js';
-import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, groupBy, mapAhead, withTimeout } from '../../util/async.js';
-import { FAILOVER_MS } from '../catalogue/failover_lister.js';
-import { BlockCache } from '../catalogue/index/block_cache.js';
-import type { ListedTable } from '../catalogue/index/listing.js';
+import type { Clock } from '../../../env/clock.js';
+import type { Scratch } from '../../../env/scratch.js';
+import { asScoutfsError } from '../../../observe/errors.js';
+import { forEachLimit, groupBy, mapAhead, withTimeout } from '../../../util/async.js';
+import { FAILOVER_MS } from '../failover_lister.js';
+import { BlockCache } from '../index/block_cache.js';
+import type { ListedTable } from '../index/listing.js';
 import {
   isUnreadable, listedTables, openTable, sharesOf, sourcesOf,
-} from '../catalogue/index/listing.js';
-import type { Share } from '../catalogue/index/records.js';
-import { TableBuilder, mergeShares } from '../catalogue/index/records.js';
-import type { Source } from '../catalogue/index/table.js';
-import { Table, TableWriter } from '../catalogue/index/table.js';
-import type { PartContents } from '../catalogue/part.js';
-import type { ListedObject, ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
-import type { Recovery } from '../restore/recovery.js';
-import { StallError } from '../targets/stall.js';
-import { failureOf } from '../targets/target.js';
-import { Shared } from './history_shared.js';
+} from '../index/listing.js';
+import type { Share } from '../index/records.js';
+import { TableBuilder, mergeShares } from '../index/records.js';
+import type { Source } from '../index/table.js';
+import { Table, TableWriter } from '../index/table.js';
+import type { PartContents } from '../part.js';
+import type { ListedObject, ListedPart, PartStore, ReadFailure } from '../part_store.js';
+import { StallError } from '../../targets/stall.js';
+import { failureOf } from '../../targets/target.js';
+import { Shared } from './shared.js';
 
 const PARALLEL_TABLES = 32;
 /** Each takes up to `PART_BYTES_MAX` of memory, but real ones are far smaller. */
@@ -44,6 +44,13 @@ const UNDELIVERED_PARTS_MAX = 8;
 const SLOW_TARGET_MS = 60_000;
 
 export type Progress = (what: string, done: number, total: number, unit: string) => void;
+
+/** What the tables need of the command that reads them. */
+export interface Reader {
+  effects: { clock: Clock; scratch: Scratch };
+  store: PartStore;
+  warn: (message: string) => void;
+}
 
 /** Called during long work; it may throw. */
 type Check = () => void;
@@ -93,7 +100,7 @@ export class Tables implements AsyncDisposable {
   private readonly unusableParts = new Map<string, UnusablePart>();
   /** By the name of a target. */
   private readonly slowUntilMs = new Map<string, number>();
-  private recovery: Recovery | null = null;
+  private reader: Reader | null = null;
 
   constructor(private readonly progress: Progress) {}
 
@@ -101,25 +108,25 @@ export class Tables implements AsyncDisposable {
    * Reads the footers of new tables. Calls of this and of `serve` must not overlap.
    * @returns false if one has just turned out to be unreadable, so that a new listing may help
    */
-  async open(recovery: Recovery, store: PartStore, check: Check): Promise<boolean> {
+  async open(reader: Reader, store: PartStore, check: Check): Promise<boolean> {
     const remote = new Map<string, RemoteTable>();
     await forEachLimit(listedTables(store), PARALLEL_TABLES, async (listed) => {
       check();
-      remote.set(listed.pointer.hash, await this.openRemote(recovery, listed));
+      remote.set(listed.pointer.hash, await this.openRemote(reader, listed));
     });
 
     const isSettled = [...remote].every(([hash, { table }]) =>
       table !== null || this.remote.has(hash));
     this.remote = remote;
-    this.recovery = recovery;
+    this.reader = reader;
     return isSettled;
   }
 
   /** Which table serves which part of the listing that was given to `open`. */
-  async serve(recovery: Recovery, store: PartStore, check: Check): Promise<Share[]> {
+  async serve(reader: Reader, store: PartStore, check: Check): Promise<Share[]> {
     const indexed = new Set(this.sharesIn(store).flatMap(({ parts }) => [...parts.keys()]));
-    await this.sortParts(recovery, store, store.parts.filter(({ id }) => !indexed.has(id)), check);
-    await this.mergeLocal(recovery, store, check);
+    await this.sortParts(reader, store, store.parts.filter(({ id }) => !indexed.has(id)), check);
+    await this.mergeLocal(reader, store, check);
 
     const shares = this.sharesIn(store);
     const used = new Set(shares.map(({ table }) => table));
@@ -176,22 +183,22 @@ export class Tables implements AsyncDisposable {
       ({ id, size }) => store.find(id)?.replicas[0]?.size === size);
   }
 
-  private async openRemote(recovery: Recovery, listed: ListedTable): Promise<RemoteTable> {
+  private async openRemote(reader: Reader, listed: ListedTable): Promise<RemoteTable> {
     const replicas = describe(listed.replicas);
     const known = this.remote.get(listed.pointer.hash);
-    const isSame = known?.replicas === replicas && recovery === this.recovery;
+    const isSame = known?.replicas === replicas && reader === this.reader;
     if (isSame && known.failure === undefined) return known;
     if (isSame && known.failure === 'corrupt') {
-      recovery.warn(`index table ${listed.replicas[0]?.key} is corrupt on all reachable targets; `
+      reader.warn(`index table ${listed.replicas[0]?.key} is corrupt on all reachable targets; `
         + 'reading its catalogue parts instead');
       return { ...known, table: null };
     }
 
     try {
       const intact = known?.failure === undefined ? known?.table : null;
-      const sources = this.failoverSources(listed, recovery.effects.clock);
+      const sources = this.failoverSources(listed, reader.effects.clock);
       const table = intact?.withSources(sources) ??
-        await Table.open(recovery.store.archive, listed.pointer, sources);
+        await Table.open(reader.store.archive, listed.pointer, sources);
       return { replicas, table: table.withCache(this.cache) };
     } catch (e) {
       if (!isUnreadable(e)) throw e;
@@ -219,11 +226,11 @@ export class Tables implements AsyncDisposable {
     return [...limited, ...sources];
   }
 
-  private async sortParts(recovery: Recovery, store: PartStore, unindexed: readonly ListedPart[],
+  private async sortParts(reader: Reader, store: PartStore, unindexed: readonly ListedPart[],
     check: Check): Promise<void> {
-    const parts = this.worthReading(recovery, unindexed).reverse();
-    const reads = mapAhead(parts, PARALLEL_PARTS, (part) => this.read(recovery, store, part));
-    await using builder = new TableBuilder(recovery.effects.scratch, SORT_CHARS);
+    const parts = this.worthReading(reader, unindexed).reverse();
+    const reads = mapAhead(parts, PARALLEL_PARTS, (part) => this.read(reader, store, part));
+    await using builder = new TableBuilder(reader.effects.scratch, SORT_CHARS);
 
     let done = 0;
     let undelivered = 0;
@@ -237,14 +244,14 @@ export class Tables implements AsyncDisposable {
     }
     if (builder.parts.length === 0) return;
 
-    await this.addLocal(recovery, (writer) => builder.finish(store.archive, writer, () => {
+    await this.addLocal(reader, (writer) => builder.finish(store.archive, writer, () => {
       check();
       this.progress('sorting the catalogue', writer.records, builder.records, 'records');
     }));
   }
 
   /** Leaves out the parts whose objects were recently found to be unusable. */
-  private worthReading({ effects }: Recovery, parts: readonly ListedPart[]): ListedPart[] {
+  private worthReading({ effects }: Reader, parts: readonly ListedPart[]): ListedPart[] {
     const nowMs = effects.clock.monotonicMs();
     const byId = new Map(parts.map((part) => [part.id, part]));
     for (const [id, { replicas, untilMs }] of this.unusableParts) {
@@ -254,12 +261,12 @@ export class Tables implements AsyncDisposable {
     return parts.filter(({ id }) => !this.unusableParts.has(id));
   }
 
-  private async read(recovery: Recovery, store: PartStore, part: ListedPart):
+  private async read(reader: Reader, store: PartStore, part: ListedPart):
   Promise<PartContents | 'unusable' | 'undelivered'> {
     const failures: ReadFailure[] = [];
     const contents = await store.read(part, (failure) => {
       failures.push(failure);
-      recovery.warn(failure.message);
+      reader.warn(failure.message);
     });
 
     if (contents !== null) {
@@ -269,24 +276,24 @@ export class Tables implements AsyncDisposable {
     }
     if (failures.some(({ corrupt, needsKey }) => !corrupt && !needsKey)) return 'undelivered';
 
-    const untilMs = recovery.effects.clock.monotonicMs() + UNUSABLE_PART_MS;
+    const untilMs = reader.effects.clock.monotonicMs() + UNUSABLE_PART_MS;
     const isCorrupt = failures.every(({ corrupt }) => corrupt);
     this.unusableParts.set(part.id, { replicas: describe(part.replicas), isCorrupt, untilMs });
     return 'unusable';
   }
 
   /** Each listing can add a table, and each table costs every scan a search. */
-  private async mergeLocal(recovery: Recovery, store: PartStore, check: Check): Promise<void> {
+  private async mergeLocal(reader: Reader, store: PartStore, check: Check): Promise<void> {
     const local = this.sharesIn(store).filter(({ table }) => this.local.has(table));
     for (const shares of groupBy(local, tierOf).values()) {
       if (shares.length < MERGE_WIDTH) continue;
-      await this.addLocal(recovery, (writer) => mergeShares(store.archive, shares, writer, check));
+      await this.addLocal(reader, (writer) => mergeShares(store.archive, shares, writer, check));
     }
   }
 
-  private async addLocal(recovery: Recovery, write: (writer: TableWriter) => Promise<Table>):
+  private async addLocal(reader: Reader, write: (writer: TableWriter) => Promise<Table>):
   Promise<void> {
-    const writer = new TableWriter(recovery.effects.scratch);
+    const writer = new TableWriter(reader.effects.scratch);
     try {
       this.local.set((await write(writer)).withCache(this.cache), new Shared(writer));
     } catch (e) {

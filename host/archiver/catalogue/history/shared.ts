@@ -3,7 +3,7 @@
  *
  * Invariant: the resource is disposed of once, when its last holder releases it.
  */
-import { assert } from '../../observe/errors.js';
+import { assert } from '../../../observe/errors.js';
 
 export class Shared {
   /** The creator is the first. */

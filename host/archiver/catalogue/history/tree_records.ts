@@ -3,13 +3,13 @@
  *
  * Invariant: the id of a part begins with its number, so a range can bound an inode's lines by it.
  */
-import { linesPrefix, namesPrefix, parseLineRecord } from '../catalogue/index/records.js';
-import type { KeyRange } from '../catalogue/index/table.js';
-import { prefixRange } from '../catalogue/index/table.js';
-import type { InodeLine, Link, Tombstone } from '../catalogue/line.js';
-import { decodeLine } from '../catalogue/line.js';
-import { numberDigits } from '../catalogue/part.js';
-import { typeOf } from '../volume/file_type.js';
+import { linesPrefix, namesPrefix, parseLineRecord } from '../index/records.js';
+import type { KeyRange } from '../index/table.js';
+import { prefixRange } from '../index/table.js';
+import type { InodeLine, Link, Tombstone } from '../line.js';
+import { decodeLine } from '../line.js';
+import { numberDigits } from '../part.js';
+import { typeOf } from '../../volume/file_type.js';
 
 /** The lines of an inode in the parts with the numbers from `first` to `last`, on all timelines. */
 export function lineRange(ino: number, first: number, last = Infinity): KeyRange {

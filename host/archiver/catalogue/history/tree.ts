@@ -8,13 +8,13 @@
  *   - every scan is bounded by the part numbers of the chain, and a directory is read in pages
  *   - the answers for a part never change, so all listings share the caches
  */
-import { WeightedCache } from '../../util/weighted_cache.js';
-import { parseLineRecord, parseNameRecord, partOf } from '../catalogue/index/records.js';
-import type { KeyRange } from '../catalogue/index/table.js';
-import type { InodeLine, Tombstone } from '../catalogue/line.js';
-import { ROOT_INO, decodeLine, inoOfLine } from '../catalogue/line.js';
-import { numberOfId } from '../catalogue/part.js';
-import type { ListedPart } from '../catalogue/part_store.js';
+import { WeightedCache } from '../../../util/weighted_cache.js';
+import { parseLineRecord, parseNameRecord, partOf } from '../index/records.js';
+import type { KeyRange } from '../index/table.js';
+import type { InodeLine, Tombstone } from '../line.js';
+import { ROOT_INO, decodeLine, inoOfLine } from '../line.js';
+import { numberOfId } from '../part.js';
+import type { ListedPart } from '../part_store.js';
 import { lineRange, linksOf, nameRange } from './tree_records.js';
 
 const PAGE_NAMES = 1000;
@@ -48,7 +48,7 @@ export class TreeCaches {
   readonly pages = new WeightedCache<string, Page>(PAGED_NAMES_MAX);
 }
 
-/** See `Listing.scan`. */
+/** See `Scanner.scan`. */
 interface Index {
   scan(ranges: readonly KeyRange[], first: number, last: number): AsyncIterable<string[]>;
 }
