@@ -10,6 +10,6 @@ export interface CatalogueFacts {
   mayBeStale: boolean;
 }
 
-export function catalogueFacts({ store, mayBeStale }: Recovery): CatalogueFacts {
-  return { unreachable: store.unreachable, mayBeStale };
+export function catalogueFacts({ store, doubts }: Recovery): CatalogueFacts {
+  return { unreachable: store.unreachable, mayBeStale: doubts.has('stale') };
 }

@@ -52,7 +52,8 @@ interface Listing {
 }
 
 function openTargets(run: DrillRun, frozen: FrozenCatalogue | null): Promise<Recovery> {
-  return openKitTargets(drillEffects(run.recoveryEffects(), frozen), run.kit, { atMs: run.atMs });
+  return openKitTargets(drillEffects(run.recoveryEffects(), frozen), run.kit,
+    { atMs: run.atMs, acceptsKnownTips: true });
 }
 
 async function listArchive(run: DrillRun): Promise<Listing> {
@@ -72,9 +73,10 @@ Promise<ArchiveFacts> {
   for (const name of archive.empty) report.add('failure', `target ${name} has no catalogue`);
   for (const problem of archive.problems) report.add('failure', problem);
 
-  recovery.acceptsKnownTips = true;
-  await recovery.checkTips(archive);
-  if (recovery.status(0) !== 0) report.add('failure', 'the catalogue has the problems above');
+  await recovery.doubts.checkTips(archive);
+  if (recovery.doubts.status(0) !== 0) {
+    report.add('failure', 'the catalogue has the problems above');
+  }
 
   if (archive.hasOpenTips && recovery.atMs === undefined) {
     report.add('loss', 'the archive has changes that an earlier recovery or rollback has left out '

@@ -27,7 +27,7 @@ import { unless } from '../restore/directory.js';
 import type { Holdings } from '../restore/holdings.js';
 import { joinPath } from '../restore/listed.js';
 import type { Recovery } from '../restore/recovery.js';
-import { atText } from '../restore/recovery.js';
+import { atText } from '../catalogue/part_text.js';
 import type { Refusals } from '../restore/refusals.js';
 import type { Place, Report } from '../restore/report.js';
 import { Problem, namesOf, pathOf } from '../restore/report.js';
@@ -88,7 +88,7 @@ class RollForward {
     const { difference, report, tree: { recovery, root, holdings, pins } } = this;
     if (!difference.isLate) {
       await this.renameAll();
-      if (!recovery.hasGaps) await this.prune(root, ROOT_INO, null);
+      if (!recovery.doubts.has('gaps')) await this.prune(root, ROOT_INO, null);
       await this.reportMovedAside();
     }
     await this.reportConflicts();

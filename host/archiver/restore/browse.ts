@@ -6,7 +6,7 @@
  *   - a file is listed in the version that `restore` would choose, by the same code
  *   - no file data is read, so no tape is loaded and nothing is thawed
  *   - rows are streamed; memory does not grow with their number
- *   - whatever can make a result incomplete shows in `Recovery.status`
+ *   - whatever can make a result incomplete shows in `Doubts.status`
  */
 import { escapePath } from '../../env/os/path_bytes.js';
 import { publicError } from '../../observe/errors.js';
@@ -116,7 +116,7 @@ export class Browser {
     await this.checkSymlinks(snapshot, true);
     await using timeline = await Timeline.load(history, recovery.effects.scratch, recovery.search);
     // A target that is down can have old parts that the others lack.
-    recovery.hasGaps ||= !timeline.isComplete || store.unreachable.length > 0;
+    if (!timeline.isComplete || store.unreachable.length > 0) recovery.doubts.add('gaps');
     const deleted = new DeletedPaths(timeline, snapshot, this.mount, this.scope);
     yield* this.rows(snapshot, (path) => deleted.below(path));
   }
@@ -158,7 +158,7 @@ export class Browser {
 
   private async load(atMs: number | undefined): Promise<Snapshot> {
     const snapshot = await this.recovery.load(undefined, atMs);
-    this.recovery.checkCurrent(snapshot.chain, this.mount?.written);
+    this.recovery.doubts.checkCurrent(snapshot.chain, this.mount?.written);
     this.chains.push(snapshot.chain);
     return snapshot;
   }

@@ -240,9 +240,9 @@ export async function listVersions(recovery: Recovery, source: Source,
   await lister.resolveAll(source.names);
   await lister.tryAll();
   const head = recovery.store.parts.at(-1);
-  if (head !== undefined) recovery.checkCurrent({ head, isFinal: false }, mount?.written);
+  if (head !== undefined) recovery.doubts.checkCurrent({ head, isFinal: false }, mount?.written);
   const hasGap = await checkNewestChain(recovery);
-  const isComplete = lister.isComplete && !hasGap && !recovery.mayBeStale &&
+  const isComplete = lister.isComplete && !hasGap && !recovery.doubts.has('stale') &&
     recovery.store.unreachable.length === 0;
   const versions = [...lister.versions.values()].sort((a, b) => a.atMs - b.atMs);
   if (versions.length > 0) return { versions, isComplete };

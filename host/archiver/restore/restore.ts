@@ -285,10 +285,10 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   // An excerpt has only some paths, and losses are looked up by inode number.
   if (losses === undefined) await recovery.narrow({ paths, withTrees: true, atMs: recovery.atMs });
   await using snapshot = await recovery.load();
-  recovery.checkCurrent(snapshot.chain, o.mount?.written);
+  recovery.doubts.checkCurrent(snapshot.chain, o.mount?.written);
   // A user can do nothing about a fork.
   if (recovery.access === undefined && recovery.atMs === undefined) {
-    await recovery.checkTips(snapshot.chain);
+    await recovery.doubts.checkTips(snapshot.chain);
   }
   await using substitutes = new Substitutes(recovery.spill);
   await using selection = new Selection(recovery, snapshot, o.overwrite,
@@ -304,7 +304,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const report = reportOf(recovery);
   const { removed, common } =
     await selectAll(recovery, { ...o, sources }, selection, merged, report);
-  recovery.isPartial &&= selection.hasTrees || listed !== undefined;
+  if (!selection.hasTrees && listed === undefined) recovery.doubts.dismiss('partial');
   const destination = await destinationOf(o, fs, selection, common);
   const { directory, top: above, rename } = destination;
   await using top = await fs.open(directory).catch(cannot('open', directory));
@@ -337,7 +337,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (finished !== undefined) await top.syncAll();
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
-  return { status: recovery.status(report.problemCount), report, chain: selection.chain,
+  return { status: recovery.doubts.status(report.problemCount), report, chain: selection.chain,
     destination: join(directory, ...names.map(decodePath)), removed,
     omitsDeleted: selection.omitsDeleted, ...finished };
 }

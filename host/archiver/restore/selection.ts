@@ -37,7 +37,7 @@ import {
   hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, restoringUid,
 } from './partial_restore.js';
 import type { Recovery } from './recovery.js';
-import { catalogueText } from './recovery.js';
+import { catalogueText } from '../catalogue/part_text.js';
 import { Problem } from './report.js';
 import type { Item, Steps } from './steps.js';
 import { childItem, stepsOf } from './steps.js';
@@ -587,7 +587,7 @@ export class Selection implements AsyncDisposable {
     const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
     const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();
     const visible = this.recovery.access?.restrict(tree, snapshot, lines, (warning) => {
-      this.recovery.isPartial = true;
+      this.recovery.doubts.add('partial');
       this.recovery.warnAnyUser(warning);
     });
     return { part, root, entries: entries.with(-1, top), tree: visible ?? tree, removal: tree };

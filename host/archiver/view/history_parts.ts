@@ -79,7 +79,7 @@ export class PartLister {
   private listFrom(number: number): Promise<PartStore> {
     const { recovery } = this;
     // A routine call spares two reads of the marker, each of which starts a program for a tape.
-    return recovery.list(recovery.store.archive, number, { isRoutine: true });
+    return recovery.targets.list(recovery.store.archive, number, { isRoutine: true });
   }
 
   private nowMs(): number {

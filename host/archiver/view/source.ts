@@ -60,13 +60,13 @@ async function reopen(current: Recovery, o: SourceOptions): Promise<Recovery | n
 /** Warns if `latest` is unreadable, or may lack files. */
 async function checkLatest(listing: Listing): Promise<void> {
   const { recovery, latest } = listing;
-  recovery.checkCurrent(latest);
+  recovery.doubts.checkCurrent(latest);
   await listing.select().catch((e: unknown) => {
     recovery.warn(`latest is unreadable: ${asScoutfsError(e).message}`);
   });
 
   // An unreadable part after the head would look like the tip of another history.
-  if (latest.gaps.length === 0) await recovery.checkTips(latest);
+  if (latest.gaps.length === 0) await recovery.doubts.checkTips(latest);
 }
 
 export class ViewSource implements AsyncDisposable {

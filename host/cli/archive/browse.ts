@@ -140,10 +140,10 @@ function finish(io: CommandIo, command: string, recovery: Recovery, { missing }:
     io.err(`scoutfs: archive ${command}: ${escapePath(shown)}: ${
       recovery.access ? 'not accessible, or ' : ''}${absence}`);
   }
-  if (recovery.status(0) !== 0) {
+  if (recovery.doubts.status(0) !== 0) {
     io.err('Possibly incomplete: a target or catalogue part is missing or unreadable.');
   }
-  return recovery.status(missing.length);
+  return recovery.doubts.status(missing.length);
 }
 
 const partTexts = ({ chains }: Browser): string[] =>

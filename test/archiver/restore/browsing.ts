@@ -27,7 +27,7 @@ async function run<R>(a: Archive, path: string, o: BrowseOptions,
   const rows: R[] = [];
   for await (const row of query(browser)) rows.push(row);
   return { rows, lines: [...rows.map(lineOf), ...browser.missing.map(() => 'missing'),
-    ...recovery.status(0) === 0 ? [] : ['incomplete']] };
+    ...recovery.doubts.status(0) === 0 ? [] : ['incomplete']] };
 }
 
 export const listAt = (a: Archive, path: string, atMs: number, o: BrowseOptions = {}):

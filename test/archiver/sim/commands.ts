@@ -179,7 +179,7 @@ export class Commands {
       const { status, report, chain } = await rebuild(recovery, effects.volume, text,
         simRoot(mount.volume()));
       return { status, named: pathsOf(report.problems), older: pathsOf(report.older),
-        part: chain.head.number, hasGaps: recovery.hasGaps };
+        part: chain.head.number, hasGaps: recovery.doubts.has('gaps') };
     });
   }
 
@@ -227,7 +227,7 @@ export class Commands {
     const { conflicts } = await new StatusReader(ctx).read({ examplesMax: 1000 });
     return { status, named: [...named, ...pathsOf(problems)],
       older: [...replaced, ...pathsOf(older)],
-      part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps,
+      part: chain?.head.number ?? 0, hasGaps: recovery.doubts.has('gaps'),
       conflicts: conflicts.examples.map(({ ino }) => ino) };
   }
 

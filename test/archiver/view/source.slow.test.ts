@@ -123,7 +123,7 @@ void t.test('a target that is slow only to list all parts stays reachable', asyn
   await clock.advance(IDLE_MS);
 
   for (const from of [2, 0, 2, 0]) {
-    const { unreachable } = await clock.until(recovery.list(recovery.store.archive, from));
+    const { unreachable } = await clock.until(recovery.targets.list(recovery.store.archive, from));
     t.strictSame(unreachable, [], `from part ${from}`);
     await clock.advance(IDLE_MS);
   }

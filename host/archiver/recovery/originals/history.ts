@@ -42,9 +42,8 @@ type Selection = Pick<ExcerptOptions, 'inodes' | 'entriesOf' | 'withAncestors'>;
 
 /** Without the part, the search can miss files. That must not look like a complete recovery. */
 export function noteUnreadable(recovery: Recovery, { number }: ListedPart): void {
-  recovery.warn(`catalogue part ${number} is unreadable, so files that a lost file has `
-    + 'replaced may stay deleted');
-  recovery.mayBeStale = true;
+  recovery.doubts.add('stale', `catalogue part ${number} is unreadable, so files that a lost `
+    + 'file has replaced may stay deleted');
 }
 
 /** The parts that lead to one, with the same numbering. */
