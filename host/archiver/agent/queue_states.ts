@@ -7,6 +7,7 @@ import type { QueueState } from '../../observe/archive/queue.js';
 import { groupBy } from '../../util/async.js';
 import type { StageResult } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
+import { parseObstacle } from '../store/fetch.js';
 import type { Transfer, Transfers, Wanted } from '../store/transfers.js';
 import { UNWANTED_TEXT } from '../store/transfers.js';
 import { withOpen } from '../volume/inode_batch.js';
@@ -23,12 +24,14 @@ function obstacleOf(result: StageResult | undefined): QueueState | null {
   const { cause, reason: detail, waitsFor = [] } = result;
   if (cause === 'data full') return { reason: 'data_full' };
   if (cause === 'metadata full') return { reason: 'metadata_full' };
+
   // Cold copies are tried last.
-  const object = waitsFor.findLast((each) => each.includes(':'));
-  const [target, key] = (object ?? waitsFor[0])?.split(':') ?? [];
+  const obstacles = waitsFor.map(parseObstacle);
+  const obstacle = obstacles.findLast(({ isObject }) => isObject) ?? obstacles[0];
+  const target = obstacle?.target;
   if (cause === 'thawing') return { reason: 'thawing', target };
-  return { target, detail, reason: target === undefined ? 'retrying'
-    : key === undefined ? 'target_down' : 'object_unavailable' };
+  if (obstacle === undefined) return { target, detail, reason: 'retrying' };
+  return { target, detail, reason: obstacle.isObject ? 'object_unavailable' : 'target_down' };
 }
 
 /** Processes come before requests, and users take turns except on tape. */

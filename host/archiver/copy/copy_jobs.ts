@@ -23,7 +23,7 @@ import type { Candidate } from './candidate.js';
 import { byPath, isPacked } from './candidate.js';
 import type { Part, Queued } from './copy.js';
 import { Copier, isSequential, planCopy } from './copy.js';
-import type { ForeignJob, Peers } from './job_queue.js';
+import type { ForeignJob, Job, Peers } from './job_queue.js';
 import { JobQueue } from './job_queue.js';
 import { notedSegment } from './resume.js';
 
@@ -35,6 +35,15 @@ const HELPER_TIME_FACTOR = 4;
 /** Beside those that feed a queue, one upload is prepared and one ends on its other targets. */
 const OVERLAPPING_UPLOADS = 2;
 const OFFER = 'an offer';
+
+/** What the segment jobs of one file share. */
+interface Upload {
+  file: Queued;
+  /** A segment has failed, or the file no longer needs this copy. */
+  isAbandoned: boolean;
+  /** No target has accepted one of the segments. */
+  isRefused: boolean;
+}
 
 /** The owner's own attempt reports the error. */
 function ignore(e: unknown): undefined {
@@ -111,36 +120,52 @@ export class CopyJobs {
     }, lane);
   }
 
-  async copySegmented(c: Queued, lane: string): Promise<boolean> {
-    let [isWhole, isAccepted] = [true, true];
-    const store = async (part: Part, note: string): Promise<void> => {
-      const isWanted = (): boolean => isWhole && isAccepted && this.keeps(c);
-      const { offset, length, stored } = part;
-      if (isSequential(this.ctx, this.targets)) await this.resize();
-      if (!isWanted() || await this.queue.run({
-        describe: () => ({ kind: 'segment', ino: c.ino, dataSeq: c.dataSeq, record: recordName(c),
-          path: c.path.toString('latin1'), range: [offset, length, stored], note }),
-        run: async (freeSlot) => !isWanted() ||
-          await this.copier.copySegment(part, length === stored ? null : note, (isBlocked) => {
-            isWhole &&= isBlocked || part.segment !== undefined;
-            freeSlot();
-          }, isWanted),
-        isOverdue: (waitedMs) => this.isOverdue(waitedMs, length),
-        review: async (result) => {
-          if (result !== null) await this.adopt(part, note, result).catch(ignore);
-          if (part.segment !== undefined) return true;
-          if ((await this.stillDue([c])).length === 0) isWhole = false;
-          return !isWanted();
-        },
-      }, lane)) return;
-      isAccepted = false;
-    };
-    if (!this.keeps(c)) return true;
-    await this.copier.copySegmented(c, async (parts, note) => {
-      await forEachLimit(parts, Math.max(TURN_SEGMENTS, this.window), (part) => store(part, note));
-      return isAccepted && c.isDropped !== true;
+  async copySegmented(file: Queued, lane: string): Promise<boolean> {
+    if (!this.keeps(file)) return true;
+
+    const upload: Upload = { file, isAbandoned: false, isRefused: false };
+    await this.copier.copySegmented(file, async (parts, note) => {
+      await forEachLimit(parts, Math.max(TURN_SEGMENTS, this.window), async (part) => {
+        if (isSequential(this.ctx, this.targets)) await this.resize();
+        if (!this.isWanted(upload)) return;
+
+        const wasAccepted = await this.queue.run(this.segmentJob(upload, part, note), lane);
+        if (!wasAccepted) upload.isRefused = true;
+      });
+      return !upload.isRefused && file.isDropped !== true;
     });
-    return isAccepted;
+    return !upload.isRefused;
+  }
+
+  private isWanted({ file, isAbandoned, isRefused }: Upload): boolean {
+    return !isAbandoned && !isRefused && this.keeps(file);
+  }
+
+  private segmentJob(upload: Upload, part: Part, note: string): Job {
+    const { file } = upload;
+    const { offset, length, stored } = part;
+    const isWanted = (): boolean => this.isWanted(upload);
+    return {
+      describe: () => ({ kind: 'segment', ino: file.ino, dataSeq: file.dataSeq,
+        record: recordName(file), path: file.path.toString('latin1'),
+        range: [offset, length, stored], note }),
+      run: async (freeSlot) => {
+        if (!isWanted()) return true;
+
+        const resumeNote = length === stored ? null : note;
+        return await this.copier.copySegment(part, resumeNote, (isBlocked) => {
+          if (!isBlocked && part.segment === undefined) upload.isAbandoned = true;
+          freeSlot();
+        }, isWanted);
+      },
+      isOverdue: (waitedMs) => this.isOverdue(waitedMs, length),
+      review: async (result) => {
+        if (result !== null) await this.adopt(part, note, result).catch(ignore);
+        if (part.segment !== undefined) return true;
+        if ((await this.stillDue([file])).length === 0) upload.isAbandoned = true;
+        return !isWanted();
+      },
+    };
   }
 
   /** @param isLocked the file's writer waits for space, and setting a record would wait for it */

@@ -38,9 +38,12 @@ function durationOf(args: Args): number | null {
     `--for needs a duration of up to 100 years, such as 12h or 30d, not '${printable(text)}'`);
 }
 
-/** A first walk checks the limits, so that a tree that is too large is not pinned in part. */
-async function pinAll(io: CommandIo, named: FileArguments, volume: MountedVolume,
-  sender: (planned?: PinOptions['planned']) => SendBatch): Promise<number> {
+/** With `planned`, a batch is only checked against the limits. */
+type PinSender = (planned?: PinOptions['planned']) => SendBatch;
+
+/** The first walk checks the limits, so that a tree that is too large is not pinned in part. */
+async function checkAndPinDirectories(io: CommandIo, named: FileArguments, volume: MountedVolume,
+  sender: PinSender): Promise<void> {
   let planned = { files: 0, bytes: 0, requests: 0 };
   const directories: bigint[] = [];
   await withProgress(io, (progress) => { progress.print(`checked ${amountText(planned)}`); },
@@ -56,27 +59,38 @@ async function pinAll(io: CommandIo, named: FileArguments, volume: MountedVolume
       // A file that the second walk misses then inherits its pin. That walk reports the failures.
       for await (const inos of inBatches(directories, MESSAGE_INODES_MAX)) await sender()(inos);
     });
+}
+
+async function pinAll(io: CommandIo, named: FileArguments, volume: MountedVolume,
+  sender: PinSender): Promise<number> {
+  await checkAndPinDirectories(io, named, volume, sender);
+
   const offline = { files: 0, bytes: 0 };
-  let [untilMs, accepted] = [null as number | null, 0];
+  let untilMs = null as number | null;
+  let accepted = 0;
   const total = await applyToFiles(io, named, volume, 'pinned', async (inos) => {
     const reply = await sender()(inos);
     untilMs ??= reply.until ?? null;
     for (const { offlineBytes = 0, reason } of reply.results) {
       if (reason === undefined) accepted++;
-      offline.files += Math.sign(offlineBytes);
+      if (offlineBytes > 0) offline.files++;
       offline.bytes += offlineBytes;
     }
     return reply;
   });
+
   // Other users' directories are skipped without a message, so nothing may have happened.
   if (accepted === 0 && named.failed === 0) {
     for (const path of named.paths) {
       named.fail(encodePath(path), 'not pinned: you have no files there, and cannot create any');
     }
   }
-  io.out(`pinned ${amountText(total)}${accepted === 0 ? '' : untilText(untilMs)}${
-    accepted === 0 || total.files > 0 ? '' : '; new files will inherit the pin'}${
-    offline.files === 0 ? '' : `; queued for staging: ${amountText(offline)}`}`);
+
+  let line = `pinned ${amountText(total)}`;
+  if (accepted > 0) line += untilText(untilMs);
+  if (accepted > 0 && total.files === 0) line += '; new files will inherit the pin';
+  if (offline.files > 0) line += `; queued for staging: ${amountText(offline)}`;
+  io.out(line);
   io.result({ ...total, until_ms: untilMs, offline_files: offline.files,
     offline_bytes: offline.bytes, ...named.result });
   return named.status;

@@ -98,6 +98,23 @@ export function dataRuns({ trust }: Plan, node: Node, inode: Inode): BlockRun[] 
   return runs;
 }
 
+/** Whether other evidence shows that the blocks of a mapped extent lack this file's data. */
+function isLost(extent: Extent, ino: number, { trees, trust }: Plan, facts: DataFacts): boolean {
+  const { blkno, len, flags } = extent;
+  if (trust.has(ino) && trees.freeData.hasAny(blkno, len)) return true;
+
+  const last = blkno + len - 1;
+  const isWritten = (flags & SEF_UNWRITTEN) === 0;
+  if (isWritten && facts.overwritten.overlaps(blkno, last)) return true;
+
+  return facts.taken.overlapping([blkno, last]).some((claim) => claim.ino !== ino);
+}
+
+function rankOf({ nlink }: Inode, doubt: Trust | undefined): number {
+  if (nlink === 0) return 0;
+  return doubt === undefined ? SOUND : RANKS[doubt];
+}
+
 /**
  * Adds the files that cannot keep their extents to `plan.withoutData` or `plan.unproven`.
  * @returns two files with equally good claims to one block, if there are any
@@ -109,27 +126,26 @@ export function judgeData(plan: Plan, nodes: readonly Node[], facts: DataFacts):
     : [{ node, ino: node.ino, inode: node.inode, extents: node.extents.map(extentOf) }]));
   const claims: (Claim & { rank: number })[] = [];
   for (const { ino, inode, extents } of files) {
-    const doubt = trust.get(ino);
     const mapped = extents.filter((e) => e.blkno !== 0);
-    if (!areValid(extents, trees.sb.totalDataBlocks) || mapped.some(({ blkno, len, flags }) =>
-      (doubt !== undefined && trees.freeData.hasAny(blkno, len))
-      || ((flags & SEF_UNWRITTEN) === 0 && facts.overwritten.overlaps(blkno, blkno + len - 1))
-      || facts.taken.overlapping([blkno, blkno + len - 1]).some((c) => c.ino !== ino))) {
+    if (!areValid(extents, trees.sb.totalDataBlocks)
+        || mapped.some((extent) => isLost(extent, ino, plan, facts))) {
       withoutData.add(ino);
       continue;
     }
-    const rank = inode.nlink === 0 ? 0 : doubt === undefined ? SOUND : RANKS[doubt];
+    const rank = rankOf(inode, trust.get(ino));
     for (const { blkno, len } of mapped) {
       claims.push({ first: blkno, last: blkno + len - 1, ino, rank });
       facts.accounted.mark(blkno, len);
     }
   }
+
   const claimed = new RangeSet<number, (typeof claims)[number]>(claims);
   for (const c of claims) {
     const rival = claimed.overlapping([c.first, c.last]).find((o) => o !== c && o.rank >= c.rank);
     if (rival !== undefined && c.rank === SOUND) return [c.ino, rival.ino];
     if (rival !== undefined) withoutData.add(c.ino);
   }
+
   const isAllOwned = facts.accounted.unmarked().next().done === true;
   for (const { ino, inode, extents } of files) {
     const { online, offline } = countBlocks(extents);
@@ -140,16 +156,21 @@ export function judgeData(plan: Plan, nodes: readonly Node[], facts: DataFacts):
     const isComplete = online === inode.onlineBlocks && offline === inode.offlineBlocks;
     if (!(isComplete || isOnlyCount)) withoutData.add(ino);
   }
+
   // Whether a file whose extents are unknown may own blocks that older extents still map.
   const hasRival = !isAllOwned || facts.mayHideFiles || withoutData.size > 0
     || [...trust.values()].includes('suspect')
     || nodes.some((n) => n.inode === null && n.links.some((l) => l.dt === DT_REG))
     || [...plan.losses.kinds.values()].some((kinds) => kinds.has('removed'));
   for (const { node, ino, inode } of files) {
+    if (!hasRival || inode.onlineBlocks === 0) continue;
+
     const doubt = trust.get(ino);
-    if (inode.onlineBlocks > 0 && hasRival && (doubt === 'suspect' || doubt === 'unverified'
-        || (doubt === 'sameData' && mayBeManaged(node, inode, facts)))) plan.unproven.add(ino);
+    const isUnconfirmed = doubt === 'suspect' || doubt === 'unverified'
+      || (doubt === 'sameData' && mayBeManaged(node, inode, facts));
+    if (isUnconfirmed) plan.unproven.add(ino);
   }
+
   for (const c of claims) {
     assert(withoutData.has(c.ino) || claimed.overlapping([c.first, c.last])
       .every((o) => o === c || withoutData.has(o.ino)), 'no two files keep the same data block');
