@@ -1,11 +1,9 @@
 /**
- * This mount's open inode map: the inodes that it has in use, in groups of 1024, and cached maps of
- * the other mounts.
+ * This mount's open inode map: the inodes that it has in use, in groups of 1024.
  *
  * A bit is set when an inode enters the cache and cleared when it leaves, both under the inode's
  * cluster lock, so a mount that holds the lock for writing and queries the others sees every user.
- * The response is valid for the lock hold during which it was requested, which the lock's write seq
- * identifies. Source: recovery.md 5, 6; vectors `omap_client_traces`.
+ * Source: recovery.md 5, 6; vectors `omap_client_traces`.
  */
 import type { OpenInoMap, OpenInoMapArgs } from '../core/format.js';
 import { OPEN_INO_MAP_BITS, OPEN_INO_MAP_LE64S } from '../core/constants.js';
@@ -15,8 +13,6 @@ const WORD_BITS = 64;
 const HALF_BITS = 32;
 /** Faster than a floating-point remainder, and as exact: `&` keeps the low 32 bits of any ino. */
 const BIT_MASK = OPEN_INO_MAP_BITS - 1;
-/** Cached responses; one per lock in use for deletions. */
-const REMOTE_MAPS_MAX = 1024;
 
 /** A group's bits as plain numbers, because every request tests or changes them. */
 export class InoBits {
@@ -53,11 +49,6 @@ interface Group {
   count: number;
 }
 
-interface RemoteMap {
-  writeSeq: number;
-  bits: Promise<readonly bigint[]>;
-}
-
 /** Group number of an inode. */
 export function omapGroup(ino: number): number {
   return Math.floor(ino / OPEN_INO_MAP_BITS);
@@ -71,14 +62,10 @@ export function omapTest(bits: readonly bigint[], ino: number): boolean {
 
 export class OmapClient {
   private readonly groups = new Map<number, Group>();
-  private readonly remote = new Map<number, RemoteMap>();
   /**
    * The most recently emptied group, reused because with few files groups come and go constantly.
    */
   private spare: Group | null = null;
-
-  /** `request` sends an OPEN_INO_MAP request for a group and resolves with the others' union. */
-  constructor(private readonly request: (groupNr: number) => Promise<OpenInoMap>) {}
 
   /** The inodes in use here. */
   save(): number[] {
@@ -126,33 +113,5 @@ export class OmapClient {
   /** Responds to the server's request immediately, whatever locks are held. */
   reply(args: OpenInoMapArgs): OpenInoMap {
     return { args, bits: (this.groups.get(args.groupNr)?.bits ?? new InoBits()).words() };
-  }
-
-  /**
-   * Whether the inode is in use on another mount. The caller holds its inode lock for writing with
-   * `writeSeq`. Sends one request per group and hold.
-   */
-  async usedElsewhere(ino: number, writeSeq: number): Promise<boolean> {
-    const group = omapGroup(ino);
-    let map = this.remote.get(group);
-    if (map?.writeSeq !== writeSeq) {
-      const bits = this.request(group).then((m) => m.bits);
-      map = { writeSeq, bits };
-      this.remember(group, map);
-      bits.catch(() => { if (this.remote.get(group)?.bits === bits) this.remote.delete(group); });
-    }
-    return omapTest(await map.bits, ino);
-  }
-
-  /** The others' bits of a group without a lock, as a hint for scans. */
-  async hint(groupNr: number): Promise<readonly bigint[]> {
-    return (await this.request(groupNr)).bits;
-  }
-
-  private remember(group: number, map: RemoteMap): void {
-    this.remote.delete(group);
-    this.remote.set(group, map);
-    const [oldest] = this.remote.keys();
-    if (this.remote.size > REMOTE_MAPS_MAX && oldest !== undefined) this.remote.delete(oldest);
   }
 }

@@ -21,13 +21,11 @@ import { InoBits, OmapClient } from '../mount/omap.js';
 const ORPHAN_BATCH = 256;
 
 export class MountOpenMap implements OpenMap {
-  private readonly map: OmapClient;
-  /** the response for the last hold of each group's lock */
+  private readonly map = new OmapClient();
+  /** A response is valid for the lock hold that requested it, which `writeSeq` identifies. */
   private readonly known = new Map<number, { writeSeq: number; bits: InoBits }>();
 
-  constructor(private readonly client: Client, private readonly locks: LockClient) {
-    this.map = new OmapClient((group) => client.openInoMap(group));
-  }
+  constructor(private readonly client: Client, private readonly locks: LockClient) {}
 
   save(): number[] { return this.map.save(); }
 

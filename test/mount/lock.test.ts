@@ -6,12 +6,14 @@ import t from 'tap';
 import { inodeLockRange, keyBytes, makeKey } from '../../host/core/keys.js';
 import * as R from '../../host/core/keys.js';
 import type { Lock } from '../../host/net/messages.js';
+import type { Client } from '../../host/mount/client.js';
 import type { ClientLock } from '../../host/mount/client_lock.js';
 import { LockClient } from '../../host/mount/lock.js';
 import { LockKind } from '../../host/mount/lock_kinds.js';
 import { OmapClient, omapTest } from '../../host/mount/omap.js';
 import type { LockMode } from '../../host/mount/op.js';
 import { ERRNO, errnoError } from '../../host/observe/errors.js';
+import { MountOpenMap } from '../../host/super/open_map.js';
 import { vectors } from '../lib/shared.js';
 import { SimClock, settle } from '../lib/simclock.js';
 
@@ -219,7 +221,7 @@ t.test('locks behave as in upstream', async (t) => {
 
 t.test('the open map behaves as in upstream', async (t) => {
   for (const trace of v.omap_client_traces) {
-    const omap = new OmapClient(() => Promise.reject(new Error('not asked')));
+    const omap = new OmapClient();
     for (const s of trace.steps) {
       const m = /^(cache|evict) inode (\d+)$/.exec(s.do ?? '');
       if (m?.[1] === 'cache') omap.set(Number(m[2]));
@@ -236,15 +238,24 @@ t.test('the open map behaves as in upstream', async (t) => {
 
 t.test('an open map response is valid while the lock is held', async (t) => {
   let asked = 0;
-  const omap = new OmapClient(async (groupNr) => {
+  let writeSeq = 7;
+  const client: Pick<Client, 'openInoMap'> = { openInoMap: async (groupNr) => {
     asked++;
     return { args: { groupNr, reqId: 0 }, bits: [2n, ...Array.from({ length: 15 }, () => 0n)] };
-  });
-  t.strictSame(await Promise.all([omap.usedElsewhere(4097, 7), omap.usedElsewhere(4098, 7)]),
-    [true, false]);
+  } };
+  const locks: Pick<LockClient, 'writeSeqOf'> = { writeSeqOf: () => writeSeq };
+  const map = new MountOpenMap(client as Client, locks as LockClient);
+  const isUsed = async (ino: number): Promise<boolean> => (await map.fetchGroup(4, 0)).has(ino);
+
+  t.strictSame([await isUsed(4097), await isUsed(4098)], [true, false]);
   t.equal(asked, 1);
-  await omap.usedElsewhere(4097, 8);
+  writeSeq = 8;
+  await isUsed(4097);
   t.equal(asked, 2);
+});
+
+t.test('an inode enters and leaves the open map once', async (t) => {
+  const omap = new OmapClient();
   t.throws(() => { omap.clear(5); }, { code: 'ASSERT' });
   omap.set(5);
   t.throws(() => { omap.set(5); }, { code: 'ASSERT' });
