@@ -14,8 +14,8 @@ import { resolve } from 'node:path';
 import type { NewTarget, Policy, PolicyFile, S3Spec, TargetEffects, TargetSpec }
   from '../../archiver.js';
 import {
-  Context, addTargets, formOf, formerTargets, openMountedVolume, overlap, readCa, readPolicy,
-  retiredForm, targetLines, testNewTargets, testReading,
+  Context, addTargets, formOf, formerTargets, locationOf, openMountedVolume, overlap, readCa,
+  readPolicy, retiredForm, targetLines, testNewTargets, testReading,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { keepingAlive } from '../../env/keep_alive.js';
@@ -43,7 +43,7 @@ import { checkRecordedDirectories } from './shared_targets.js';
 import type { Stored } from './stored_archive.js';
 import { namesOf } from './stored_archive.js';
 import { withContext } from './summary.js';
-import { locationOf, matchTargets } from './target_match.js';
+import { matchTargets } from './target_match.js';
 import type { VolumePlan } from './volume.js';
 
 function checkSeparate(testable: readonly TargetSpec[], present: readonly TargetSpec[]): void {
@@ -108,7 +108,7 @@ async function siteFields(s: Setup, { targets }: Policy,
 function otherHostsNote(s: Setup, added: readonly TargetSpec[], newKey: string | undefined):
 string {
   const words = added.flatMap((spec) => (spec.kind === 'command' ? []
-    : ['--target', shellWord(`${spec.name}=${spec.kind === 's3' ? spec.url : spec.folder}`)]));
+    : ['--target', shellWord(`${spec.name}=${locationOf(spec)}`)]));
   const files = { 's3-keys': 'KEYS-FILE', 'ca': 'CA-FILE' };
   const needs = added.flatMap((spec) =>
     (spec.kind === 'folder' ? `mount the same shared storage at ${spec.folder}` : []));

@@ -6,6 +6,7 @@
  *   - an option that contradicts a present target is refused, never ignored
  */
 import type { Policy, TargetSpec } from '../../archiver.js';
+import { locationOf } from '../../archiver.js';
 import { shellWord } from '../../util/text.js';
 import type { Setup } from './plan.js';
 import { conflict, futurePath } from './plan.js';
@@ -15,11 +16,6 @@ import { givenTargets } from './policy.js';
 export interface TargetMatch {
   present: TargetSpec[];
   added: GivenTarget[];
-}
-
-export function locationOf(spec: TargetSpec): string {
-  if (spec.kind === 'command') return spec.command;
-  return spec.kind === 's3' ? spec.url : spec.folder;
 }
 
 /** The parser normalizes a URL. */

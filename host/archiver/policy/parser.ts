@@ -151,12 +151,6 @@ function parseRescan(value: Value): number {
   return intervalMs;
 }
 
-function parseRecall(value: Value): 'whole' | 'range' {
-  const modes = ['whole', 'range'] as const;
-  return value.parse((text) => modes.find((mode) => mode === text.toLowerCase()) ?? null,
-    'whole or range');
-}
-
 /** @throws BAD_POLICY */
 export function checkPolicySize(bytes: Uint8Array, fileName: string): void {
   if (bytes.length <= POLICY_BYTES_MAX) return;
@@ -185,7 +179,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
     ...f.verify_online === undefined ? {} : { verifyOnline: parseVerifyOnline(f.verify_online) },
     ...f.rescan === undefined ? {} : { rescanMs: parseRescan(f.rescan) },
     ...f.users === undefined ? {} : { users: parseUsers(f.users) },
-    ...f.recall === undefined ? {} : { recall: parseRecall(f.recall) },
+    ...f.recall && { recall: f.recall.choice(['whole', 'range'], 'whole or range') },
   };
   const stored = Buffer.byteLength(JSON.stringify(policy));
   if (stored > STORED_BYTES_MAX) {

@@ -17,9 +17,7 @@ function share(value: Value | undefined): number | undefined {
 
 export function readSettings(f: Fields, hasChecksums: boolean):
 Pick<TargetSpec, 'confirm' | 'confirmSample' | 'verifySample'> {
-  const confirm = f.confirm?.parse((text) =>
-    (['read', 'checksum'] as const).find((word) => word === text.toLowerCase()) ?? null,
-  'read or checksum');
+  const confirm = f.confirm?.choice(['read', 'checksum'], 'read or checksum');
   if (f.confirm !== undefined && confirm === 'checksum' && !hasChecksums) {
     throw f.confirm.error(
       'only an s3 or command target can confirm by checksum; remove confirm');

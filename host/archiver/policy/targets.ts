@@ -101,9 +101,8 @@ Omit<S3Spec, 'name' | 'parallel' | 'repack' | 'verifyMs'> {
   const f = target.fields([...S3_KEYS, ...COMMON_KEYS]);
   const url = s3Url(location);
   const endpoint = endpointOf(url.hostname);
-  const addressing = f.addressing?.parse(
-    (text) => (['path', 'virtual'] as const).find((a) => a === text.toLowerCase()) ?? null,
-    'path or virtual') ?? endpoint.addressing;
+  const addressing =
+    f.addressing?.choice(['path', 'virtual'], 'path or virtual') ?? endpoint.addressing;
   if (addressing === 'path' && url.pathname === '/') {
     throw location.error('the s3 URL has no bucket; append /BUCKET, or set addressing: virtual ' +
       'if the bucket is part of the host name');

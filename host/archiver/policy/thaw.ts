@@ -24,9 +24,7 @@ export const DEFAULT_THAW: ThawSpec =
 
 function tierOf(value: Value | undefined, storageClass: Value | undefined): Tier | undefined {
   if (value === undefined) return undefined;
-  const tier = value.parse(
-    (text) => TIERS.find((name) => name.toLowerCase() === text.toLowerCase()) ?? null,
-    'standard, bulk or expedited');
+  const tier = value.choice(TIERS, 'standard, bulk or expedited');
   if (tier === 'Expedited' && /^deep.archive$/i.test(storageClass?.text() ?? '')) {
     throw value.error('DEEP_ARCHIVE has no expedited tier; use standard or bulk');
   }

@@ -90,6 +90,12 @@ export class Value {
     return result;
   }
 
+  /** One of `words`, in any letter case. */
+  choice<T extends string>(words: readonly T[], expected: string): T {
+    return this.parse(
+      (text) => words.find((word) => word.toLowerCase() === text.toLowerCase()) ?? null, expected);
+  }
+
   /** A single value counts as a list of one. */
   items(key = this.key): Value[] {
     const nodes = archiveLibs().yaml.isSeq(this.node) ? this.node.items : [this.node];
