@@ -7,8 +7,9 @@
  * also enumerate paths, and its memory depends only on the number of parts and the path depth.
  *
  * Invariants
- *   - a line holds until its inode's next line, the next chain, or a base that begins after it
- *   - the spans of a path are ascending and disjoint: the later of two lines gets a name
+ *   - as of each part, a path has the state that `Snapshot` gives it. So a line counts for the
+ *     parts whose chain includes it, and the later of two lines gets an inode or a name.
+ *   - the spans of a path are ascending and disjoint
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -34,13 +35,16 @@ import type { Entry, SnapshotView } from './snapshot.js';
 
 type Path = readonly Buffer[];
 
-/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK INO NEW CHANGE NEXT JSON`. */
-export interface Span {
-  /** Hexadecimal. */
-  name: string;
-  /** Indexes in `parts`; `to` is exclusive. */
+/** Indexes in `parts`; `to` is exclusive. */
+interface Range {
   from: number;
   to: number;
+}
+
+/** Stored as `DIR NAME ORDER FROM TO ENDING DIRECTORY NLINK INO NEW CHANGE NEXT JSON`. */
+export interface Span extends Range {
+  /** Hexadecimal. */
+  name: string;
   /** What happens to the name at `to`. `carried`: a directory above it is moved. */
   ending: 'kept' | 'deleted' | 'moved' | 'carried';
   /** The inode number of a directory; 0 for other types. */
@@ -63,7 +67,9 @@ export interface Span {
 interface Line {
   ino: number;
   part: number;
-  position: string;
+  /** Greater for a later line. */
+  order: string;
+  /** Null for a deletion. */
   inode: InodeLine | null;
   json: string;
   places: ReadonlySet<string>;
@@ -75,9 +81,9 @@ const NO_PLACES: ReadonlySet<string> = new Set();
 
 function parseSpan(line: string): Span {
   const json = line.indexOf('{');
-  const [, name = '', from = '', , to, ending, directory, nlink, ino, isNew, change, next] =
+  const [, name = '', , from, to, ending, directory, nlink, ino, isNew, change, next] =
     line.slice(0, json).split(' ');
-  return { name, from: parseInt(from, 16), to: Number(to), ending: ending as Span['ending'],
+  return { name, from: Number(from), to: Number(to), ending: ending as Span['ending'],
     directory: Number(directory), nlink: Number(nlink), ino: Number(ino), isNew: isNew === '1',
     change: change as Span['change'], changedIn: Number(next), json: line.slice(json) };
 }
@@ -95,29 +101,62 @@ function placesOf(inode: InodeLine): string[] {
     .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : []));
 }
 
-/** Joins the adjacent spans of each directory, which has a line in almost every part. */
-function directorySpans(spans: readonly Span[]): Span[] {
-  const joined: Span[] = [];
-  for (const span of spans.filter(({ directory }) => directory !== 0)) {
+/** What has become of the places that a later line lacks. */
+function lossIn(later: Line | undefined, places: ReadonlySet<string>): 'moved' | 'deleted' {
+  return [...later?.places ?? []].some((place) => !places.has(place)) ? 'moved' : 'deleted';
+}
+
+/**
+ * The rule for lines of one inode, and for claims on one name: in each part, the latest counts.
+ * @param items oldest first
+ * @returns ascending and disjoint
+ */
+function latestOf<T>(items: readonly T[], rangesOf: (item: T) => readonly Range[]):
+(Range & { item: T })[] {
+  const runs: (Range & { item: T })[] = [];
+  for (const item of items) {
+    for (const { from, to } of rangesOf(item)) {
+      const others = runs.splice(lowerBound(runs, (run) => run.to <= from));
+      const [first] = others;
+      if (first !== undefined && first.from < from) runs.push({ ...first, to: from });
+      runs.push({ from, to, item });
+      for (const run of others) if (run.to > to) runs.push({ ...run, from: Math.max(run.from, to) });
+    }
+  }
+  return runs;
+}
+
+/** Joins adjacent ranges. @param ranges ascending */
+function joinRanges<R extends Range>(ranges: readonly R[], areAlike: (a: R, b: R) => boolean): R[] {
+  const joined: R[] = [];
+  for (const range of ranges) {
     const last = joined.at(-1);
-    const isContinued = last?.directory === span.directory && last.to === span.from;
-    if (isContinued) joined[joined.length - 1] = { ...span, from: last.from };
-    else joined.push(span);
+    const isContinued = last?.to === range.from && areAlike(last, range);
+    if (isContinued) joined[joined.length - 1] = { ...range, from: last.from };
+    else joined.push(range);
   }
   return joined;
 }
 
+/** Joins the adjacent spans of each directory, which has a line in almost every part. */
+function directorySpans(spans: readonly Span[]): Span[] {
+  const directories = spans.filter(({ directory }) => directory !== 0);
+  return joinRanges(directories, (a, b) => a.directory === b.directory);
+}
+
 /** Limits the spans of one name to those in which its directory was at the path. */
 function clipped(spans: readonly Span[], parents: readonly Span[]): Span[] {
-  return spans.flatMap((span, i) => parents.flatMap((parent) => {
-    const from = Math.max(span.from, parent.from);
-    const to = Math.min(span.to, spans[i + 1]?.from ?? Infinity, parent.to);
+  const runs = latestOf(spans, (span) => (span.from < span.to ? [span] : []));
+  return runs.flatMap((run) => parents.flatMap((parent) => {
+    const from = Math.max(run.from, parent.from);
+    const to = Math.min(run.to, parent.to);
     if (from >= to) return [];
-    let ending = to === span.to ? span.ending : 'kept';
+
+    let ending = to === run.item.to ? run.item.ending : 'kept';
     if (ending === 'kept' && to === parent.to) {
       ending = parent.ending === 'moved' ? 'carried' : parent.ending;
     }
-    return { ...span, from, to, ending };
+    return { ...run.item, from, to, ending };
   }));
 }
 
@@ -171,8 +210,10 @@ export class Timeline implements AsyncDisposable {
   readonly chainStarts: number[] = [];
   /** For each part, its branch (`replay.ts`). */
   readonly branches: number[] = [];
-  /** For each part, the index of the first one for which its lines no longer count. */
-  private readonly expiries: number[] = [];
+  /** For each part, the index of the one that its chain continues with; -1 if there is none. */
+  private readonly parents: number[] = [];
+  /** For each part, the parts whose chain includes it. */
+  private reaches: Range[][] = [];
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
   private readonly spans: SpillTable;
@@ -188,7 +229,7 @@ export class Timeline implements AsyncDisposable {
     await using byInode = new Sorter(scratch);
     await timeline.spans.filledBy(async () => {
       await timeline.readParts(lineage, byInode);
-      timeline.findExpiries();
+      timeline.findReaches();
       await timeline.findSpans(byInode);
       await byInode.close();
       await timeline.findRoot();
@@ -219,7 +260,7 @@ export class Timeline implements AsyncDisposable {
     }
   }
 
-  /** The spans of the names in one directory inode, by name and then oldest first. */
+  /** The spans of the names in one directory inode, by name and then oldest line first. */
   spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
     const suffix = only === undefined ? '' : `${only.toString('hex')} `;
     return this.spans.scanAs(`${hex(dir)} ${suffix}`, parseSpan);
@@ -238,7 +279,7 @@ export class Timeline implements AsyncDisposable {
     return Math.max(before.timeMs, this.parts[own]?.timeMs ?? 0);
   }
 
-  /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
+  /** What a snapshot of the part would have. Null if its chain is incomplete or has gaps. */
   viewAt(part: ListedPart): SnapshotView | null {
     const i = this.parts.indexOf(part);
     const chain = this.chainAt(i);
@@ -298,19 +339,19 @@ export class Timeline implements AsyncDisposable {
     if (last !== undefined) yield entryOf(last);
   }
 
-  /** Null unless the chain is complete and has exactly the parts whose lines hold at `last`. */
   private chainAt(last: number): Chain | null {
-    const [head, { base, partial } = {}] = [this.parts[last], this.headers[last]];
+    const head = this.parts[last];
+    const { base, partial } = this.headers[last] ?? {};
     if (head === undefined || base == null || partial === true || !this.isComplete) return null;
-    for (let i = last; (this.expiries[i] ?? 0) > last; i--) {
+
+    for (let i = last, parts = 1; ; parts++) {
       const previous = this.headers[i]?.previous ?? null;
       if (previous === null || numberOfId(previous) < base) {
-        return (this.expiries[i - 1] ?? 0) > last ? null
-          : { head, parts: last - i + 1, complete: true, gaps: [], isFinal: false };
+        return { head, parts, complete: true, gaps: [], isFinal: false };
       }
-      if (previous !== this.parts[i - 1]?.id) break;
+      i = this.parents[i] ?? -1;
+      if (this.parts[i]?.id !== previous) return null;
     }
-    return null;
   }
 
   private reportInvalid(part: number, message: string): void {
@@ -321,8 +362,11 @@ export class Timeline implements AsyncDisposable {
   private async readParts(lineage: Lineage, byInode: Sorter): Promise<void> {
     const parts = replay(lineage,
       { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
+    const indexes = new Map<string, number>();
     for await (const { listed, contents, startsChain, branch } of parts) {
+      this.parents.push(this.parentOf(listed, contents.header, indexes));
       const i = this.parts.push(listed) - 1;
+      indexes.set(listed.id, i);
       this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
       this.branches.push(branch);
       this.headers.push(contents.header);
@@ -334,18 +378,34 @@ export class Timeline implements AsyncDisposable {
     }
   }
 
-  private findExpiries(): void {
-    let end = this.parts.length;
-    for (const [i, { number }] of [...this.parts.entries()].reverse()) {
-      while (end > i + 1 && (this.headers[end - 1]?.base ?? 0) > number) end--;
-      this.expiries.push(end);
-      if (this.chainStarts[i] === i) end = i;
-    }
-    this.expiries.reverse();
+  /** As in `readChain`, the part before a missing one takes its place. */
+  private parentOf(part: ListedPart, { previous }: PartHeader, indexes: Map<string, number>):
+  number {
+    if (previous === null) return -1;
+
+    const isInNumbering = (other: ListedPart): boolean => offsetOf(other) === offsetOf(part);
+    const index = indexes.get(previous) ?? -1;
+    const linked = this.parts[index];
+    if (linked !== undefined && (part.isRepeated !== true || isInNumbering(linked))) return index;
+
+    const number = numberOfId(previous);
+    return this.parts.findLastIndex((other) => isInNumbering(other) && other.number < number);
   }
 
-  /** Null for a deletion or an invalid line. */
-  private decode(json: string, part: number): InodeLine | null {
+  /** A part reaches itself, and whatever its successors reach if the base there includes it. */
+  private findReaches(): void {
+    const reaches = this.headers.map(({ base }, i) => [{ from: i, to: i + 1, base: base ?? 0 }]);
+    for (const [i, own] of [...reaches.entries()].reverse()) {
+      const joined = joinRanges(own.sort((a, b) => a.from - b.from), (a, b) => a.base === b.base);
+      const parent = this.parents[i] ?? -1;
+      const number = this.parts[parent]?.number ?? 0;
+      reaches[parent]?.push(...joined.filter(({ base }) => base <= number));
+    }
+    this.reaches = reaches.map((ranges) => joinRanges(ranges, () => true));
+  }
+
+  /** Null for a deletion; undefined for an invalid line, which is skipped. */
+  private decode(json: string, part: number): InodeLine | null | undefined {
     try {
       const line = decodeLine(json);
       return 'deleted' in line ? null : line;
@@ -353,12 +413,12 @@ export class Timeline implements AsyncDisposable {
       const { code, message } = asScoutfsError(e);
       if (code !== 'BAD_CATALOGUE') throw e;
       this.reportInvalid(part, message);
-      return null;
+      return undefined;
     }
   }
 
   /** @param last the line before it in the order of inodes */
-  private parseLine(text: string, last: Line | null): Line {
+  private parseLine(text: string, last: Line | undefined): Line | null {
     const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
     const ino = parseInt(field(0), 16);
     const part = parseInt(field(1), 16);
@@ -367,6 +427,7 @@ export class Timeline implements AsyncDisposable {
     // Each base repeats the lines of the unchanged inodes.
     const isRepeated = last?.json === json && last.inode !== null;
     const inode = isRepeated ? last.inode : this.decode(json, part);
+    if (inode === undefined) return null;
     const places = isRepeated ? last.places : new Set(inode && placesOf(inode));
 
     const chainStart = this.chainStarts[part] ?? 0;
@@ -377,47 +438,67 @@ export class Timeline implements AsyncDisposable {
       // The oldest base lists inodes that are not new.
       formerPlaces = places;
     }
-    return { ino, part, position: field(2), inode, json, places, formerPlaces };
+    return { ino, part, order: field(2), inode, json, places, formerPlaces };
   }
 
   private async findSpans(byInode: Sorter): Promise<void> {
-    let last = null as Line | null;
+    const lines: Line[] = [];
     for await (const texts of byInode.sorted()) {
       for (const text of texts) {
-        const line = this.parseLine(text, last);
-        const next = line.ino === last?.ino ? line : null;
-        if (last !== null) await this.spans.addAll(this.spansOf(last, next));
-        last = line;
+        const line = this.parseLine(text, lines.at(-1));
+        if (line === null) continue;
+        if (line.ino !== lines[0]?.ino) await this.spans.addAll(this.spansOf(lines.splice(0)));
+        lines.push(line);
       }
     }
-    if (last !== null) await this.spans.addAll(this.spansOf(last, null));
+    await this.spans.addAll(this.spansOf(lines));
   }
 
-  /** @param next the next line with the same inode number */
-  private *spansOf(line: Line, next: Line | null): Generator<string> {
-    const { part, position, inode, places } = line;
+  /** @param lines all with one inode number, oldest first */
+  private *spansOf(lines: readonly Line[]): Generator<string> {
+    const runs = latestOf(lines, ({ part }) => this.reaches[part] ?? []);
+    const startingAt = new Map(runs.map(({ from, item }) => [from, item]));
+    const byLine = groupBy(runs, ({ item }) => item);
+
+    for (const [i, line] of lines.entries()) {
+      // A line that is replaced within its part holds nowhere, but it has events.
+      for (const range of byLine.get(line) ?? [{ from: line.part, to: line.part }]) {
+        yield* this.spansOfLine(line, range, startingAt.get(range.to), lines[i + 1]);
+      }
+    }
+  }
+
+  /**
+   * @param successor the line that holds in the part after the range
+   * @param next the next line that was written
+   */
+  private *spansOfLine(line: Line, { from, to }: Range, successor?: Line, next?: Line):
+  Generator<string> {
+    const { part, order, inode, places } = line;
     if (inode === null) return;
     const directory = typeOf(inode) === 'directory' ? inode.ino : 0;
     const nlink = inode.links.length;
     // With all links in each span, the size would be quadratic in their number.
     const json = nlink === 1 ? line.json : encodeLine({ ...inode, links: [] });
 
-    const to = Math.min(next?.part ?? Infinity, this.expiries[part] ?? 0);
-    const isContinued = next?.part === to && next.inode?.crtime === inode.crtime;
-    const isInChain = next !== null && this.chainStarts[next.part] === this.chainStarts[part];
-    const later = next?.places ?? NO_PLACES;
-    const ifLost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
-    const ifKept = directory !== 0 && inode.mtime !== next?.inode?.mtime ? 'modified' : 'none';
+    // A line holds again after an interim part. Only its first range has its events.
+    const isFirst = from === part;
+    const isContinued = successor?.inode?.crtime === inode.crtime;
+    const hasChange = isFirst && next !== undefined &&
+      this.chainStarts[next.part] === this.chainStarts[part];
+    const endingIfLost = lossIn(successor, places);
+    const changeIfLost = lossIn(next, places);
+    const changeIfKept = directory !== 0 && inode.mtime !== next?.inode?.mtime ? 'modified' : 'none';
 
     for (const place of places) {
       let ending: Span['ending'] = to === this.parts.length ? 'kept' : 'deleted';
-      if (isContinued) ending = later.has(place) ? 'kept' : ifLost;
+      if (isContinued) ending = successor.places.has(place) ? 'kept' : endingIfLost;
       let change: Span['change'] = 'none';
-      if (isInChain) change = later.has(place) ? ifKept : ifLost;
-      const isNew = !line.formerPlaces.has(place);
+      if (hasChange) change = next.places.has(place) ? changeIfKept : changeIfLost;
+      const isNew = isFirst && !line.formerPlaces.has(place);
 
       // A template would keep each piece as a string of its own, at several times the memory.
-      yield [place, hex(part), position, to, ending, directory, nlink, inode.ino,
+      yield [place, order, from, to, ending, directory, nlink, inode.ino,
         Number(isNew), change, next?.part ?? 0, json].join(' ');
     }
   }
@@ -426,6 +507,8 @@ export class Timeline implements AsyncDisposable {
     const roots: Span[] = [];
     for await (const span of this.spansIn(0)) roots.push(span);
     if (roots.length === 0) return;
+
+    roots.sort((a, b) => a.from - b.from || a.to - b.to);
     // The root exists even in a part that lacks its line.
     this.recent.push(new PathHistory(null, roots.map((span, i) => ({ ...span, ending: 'kept',
       from: i === 0 ? 0 : span.from, to: roots[i + 1]?.from ?? this.parts.length }))));

@@ -1,12 +1,11 @@
 /**
- * Compares the views of the catalogue's history with each other, on random histories with interim
+ * Compares each reader of the catalogue's history with `Snapshot`, on random histories with interim
  * parts, diverged branches, and expired, lost and corrupt parts. SCOUTFS_SEEDS=N runs more.
  */
 import assert from 'node:assert/strict';
 import t from 'tap';
 import { firstCompleteAfter, selectHead } from '../../../host/archiver/catalogue/chain.js';
 import { decoded, findEarlier } from '../../../host/archiver/catalogue/earlier.js';
-import { lastStates } from '../../../host/archiver/catalogue/history.js';
 import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine, inoOfLine } from '../../../host/archiver/catalogue/line.js';
@@ -96,15 +95,40 @@ Promise<(Entry & { path: Buffer[] })[]> {
 
 const isWhole = ({ chain }: Snapshot): boolean => chain.complete && chain.gaps.length === 0;
 
-onEachSample('a timeline finds the same last states as a pass over the parts', async (s) => {
-  const results = [await s.timeline.lastStates(s.paths, () => false),
-    await lastStates(s.lineage, s.paths, OPTIONS)];
-  const [found, wanted] = results.map((states) => s.paths.map((path) => {
-    const state = states.get(path);
-    return [path.join('/'), state?.part.number, state?.populated?.part.number,
-      state?.entries.map(({ nlink, inode }) => [inode.ino, inode.version, nlink])].join(' ');
+const textOf = ({ nlink, inode }: Entry): string =>
+  `${nlink} ${encodeLine({ ...inode, links: [] })}`;
+
+/** For each part, what its snapshot has at a path. */
+function statesIn({ snapshots }: Sample, path: readonly Buffer[]): Promise<(string | null)[]> {
+  return Promise.all(snapshots.map(async (snapshot) => {
+    const entry = await snapshot.lookup(path);
+    return entry && textOf(entry);
   }));
-  assert.deepEqual(found, wanted);
+}
+
+onEachSample('the spans of a path are its states in the snapshots', async (s) => {
+  for (const path of s.paths) {
+    const history = await s.timeline.lookup(path);
+    const states = s.snapshots.map((_, part) => {
+      const exists = history?.spans.some(({ from, to }) => from <= part && part < to) === true;
+      return exists ? textOf(history.entryAt(part)) : null;
+    });
+    assert.deepEqual(states, await statesIn(s, path), path.join('/'));
+  }
+  return s.paths.length;
+});
+
+onEachSample('the last state of a path is that of the last snapshot with it', async (s) => {
+  for (const path of s.paths) {
+    const states = await statesIn(s, path);
+    const last = states.findLastIndex((state) => state !== null);
+
+    for (const history of [s.timeline]) {
+      const state = (await history.lastStates([path], () => false)).get(path);
+      assert.deepEqual([state?.part.id, state?.entries.map(textOf).at(-1)],
+        [s.snapshots[last]?.chain.head.id, states[last]], path.join('/'));
+    }
+  }
   return s.paths.length;
 });
 
