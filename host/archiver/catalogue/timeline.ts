@@ -3,8 +3,7 @@
  *
  *   parts --sort by inode--> the parts for which each line holds --sort by directory--> spans
  *
- * `history.ts` gives the same answers for a few known paths without scratch space. A timeline can
- * also enumerate paths, and its memory depends only on the number of parts and the path depth.
+ * Its memory depends only on the number of parts and the path depth.
  *
  * Invariants
  *   - as of each part, a path has the state that `Snapshot` gives it. So a line counts for the
@@ -22,7 +21,7 @@ import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
-import type { LastState } from './history.js';
+import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { Lineage } from './lineage.js';
@@ -34,6 +33,24 @@ import { replay, validLines } from './replay.js';
 import type { Entry, SnapshotView } from './snapshot.js';
 
 type Path = readonly Buffer[];
+
+export interface LastState {
+  /** The last part at which the path existed. */
+  part: ListedPart;
+  /** One for each name of the path. */
+  entries: Entry[];
+  root: InodeLine | null;
+  /** For a directory that was always empty: the last one at its path that was not. */
+  populated?: LastState;
+}
+
+interface LoadOptions extends SearchOptions {
+  /**
+   * Sorts only the lines that can matter to these paths, which is several times faster. Only their
+   * states can then be asked for: no entries of directories, no events, and not `populated`.
+   */
+  only?: readonly Path[];
+}
 
 /** Indexes in `parts`; `to` is exclusive. */
 interface Range {
@@ -101,6 +118,20 @@ function placesOf(inode: InodeLine): string[] {
     .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : []));
 }
 
+/** Accepts the root, and each inode from its first line with a name that occurs in the paths. */
+function filterOf(paths: readonly Path[]): (ino: number, text: string) => boolean {
+  const names = new Set(paths.flat().map((name) => name.toString('latin1')));
+  const accepted = new InoBitmap();
+  accepted.add(ROOT_INO);
+
+  return (ino, text) => {
+    if (accepted.has(ino)) return true;
+    const hasName = decoded(text)?.links.some(({ name }) => names.has(name.toString('latin1')));
+    if (hasName === true) accepted.add(ino);
+    return hasName === true;
+  };
+}
+
 /** What has become of the places that a later line lacks. */
 function lossIn(later: Line | undefined, places: ReadonlySet<string>): 'moved' | 'deleted' {
   return [...later?.places ?? []].some((place) => !places.has(place)) ? 'moved' : 'deleted';
@@ -120,7 +151,9 @@ function latestOf<T>(items: readonly T[], rangesOf: (item: T) => readonly Range[
       const [first] = others;
       if (first !== undefined && first.from < from) runs.push({ ...first, to: from });
       runs.push({ from, to, item });
-      for (const run of others) if (run.to > to) runs.push({ ...run, from: Math.max(run.from, to) });
+      for (const run of others) {
+        if (run.to > to) runs.push({ ...run, from: Math.max(run.from, to) });
+      }
     }
   }
   return runs;
@@ -193,6 +226,19 @@ export class PathHistory {
     return entries.reverse();
   }
 
+  /** The spans, each up to its last part in which the inodes along the path are not ignored. */
+  spansWithout(isIgnored: (inodes: readonly InodeLine[]) => boolean): Span[] {
+    const inodesAt = (part: number): InodeLine[] =>
+      this.entriesAt(part).slice(1).map(({ inode }) => inode);
+
+    return this.spans.flatMap((span) => {
+      if (isIgnored([this.entryAt(span.from).inode])) return [];
+      let { to } = span;
+      while (to > span.from && isIgnored(inodesAt(to - 1))) to--;
+      return to > span.from ? { ...span, to } : [];
+    });
+  }
+
   /** @param groups the spans of one name in each of `directories` */
   child(groups: readonly Span[][]): PathHistory | null {
     const spans = this.directories.flatMap(([, parents], i) => clipped(groups[i] ?? [], parents));
@@ -212,6 +258,8 @@ export class Timeline implements AsyncDisposable {
   readonly branches: number[] = [];
   /** For each part, the index of the one that its chain continues with; -1 if there is none. */
   private readonly parents: number[] = [];
+  /** For each part, the lowest number that its links lead to without a gap. */
+  private readonly oldestLinked = new Map<ListedPart, number>();
   /** For each part, the parts whose chain includes it. */
   private reaches: Range[][] = [];
   /** From the root along the path of the last lookup. */
@@ -220,11 +268,11 @@ export class Timeline implements AsyncDisposable {
 
   /** @param listed all parts, also the unreadable ones */
   private constructor(readonly listed: readonly ListedPart[], scratch: Scratch,
-    private readonly o: SearchOptions) {
+    private readonly o: LoadOptions) {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
-  static async load(lineage: Lineage, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
+  static async load(lineage: Lineage, scratch: Scratch, o: LoadOptions): Promise<Timeline> {
     const timeline = new Timeline(lineage.parts, scratch, o);
     await using byInode = new Sorter(scratch);
     await timeline.spans.filledBy(async () => {
@@ -291,27 +339,36 @@ export class Timeline implements AsyncDisposable {
     };
   }
 
-  /** See `lastStates` in `history.ts`. */
+  /**
+   * The last state of each path that has existed. Sorted paths are the fastest.
+   * @param isIgnored whether a state with these inodes along the path does not count. If it holds
+   *   for an inode alone, it must hold with any directories above.
+   */
   async lastStates(paths: readonly Path[], isIgnored: (inodes: readonly InodeLine[]) => boolean):
   Promise<Map<Path, LastState>> {
     const states = new Map<Path, LastState>();
     for (const path of paths) {
       const history = await this.lookup(path);
-      if (history === null) continue;
-      const inodeOf = ({ to }: Span): InodeLine => history.entryAt(to - 1).inode;
+      const spans = history?.spansWithout(isIgnored) ?? [];
+      const last = spans.at(-1);
+      if (history === null || last === undefined) continue;
+
+      const crtimeOf = ({ to }: Span): bigint => history.entryAt(to - 1).inode.crtime;
       const stateOf = ({ to }: Span): LastState => {
         const [root, ...entries] = history.entriesAt(to - 1);
         return { part: this.parts[to - 1] as ListedPart, root: root?.inode ?? null, entries };
       };
-      const spans = history.spans.filter((span) =>
-        !isIgnored(stateOf(span).entries.map(({ inode }) => inode)));
-      const last = spans.at(-1);
-      if (last === undefined) continue;
       const earlier = last.directory === 0 ? last : await this.lastPopulated(spans) ?? last;
-      const isRecreated = inodeOf(earlier).crtime !== inodeOf(last).crtime;
+      const isRecreated = crtimeOf(earlier) !== crtimeOf(last);
       states.set(path, { ...stateOf(last), ...isRecreated && { populated: stateOf(earlier) } });
     }
     return states;
+  }
+
+  /** False also if a part between the two is missing or unreadable: it may have started a chain. */
+  isOneChain(first: ListedPart, last: ListedPart): boolean {
+    const oldest = this.oldestLinked.get(last) ?? last.number;
+    return offsetOf(first) === offsetOf(last) && oldest <= first.number;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -363,26 +420,29 @@ export class Timeline implements AsyncDisposable {
     const parts = replay(lineage,
       { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
     const indexes = new Map<string, number>();
-    for await (const { listed, contents, startsChain, branch } of parts) {
-      this.parents.push(this.parentOf(listed, contents.header, indexes));
+    const accepts = this.o.only && filterOf(this.o.only);
+    for await (const { listed, contents, startsChain, branch, chain, gap } of parts) {
+      const { previous } = contents.header;
+      this.parents.push(previous === null ? -1 : this.parentOf(listed, previous, indexes));
       const i = this.parts.push(listed) - 1;
       indexes.set(listed.id, i);
       this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
       this.branches.push(branch);
+      this.oldestLinked.set(listed, Math.max(chain, gap));
       this.headers.push(contents.header);
 
       for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {
-        const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
+        const ino = inoOfLine(line) ?? 0;
+        if (accepts?.(ino, line) === false) continue;
+
+        const text = [hex(ino), hex(i), hex(byInode.count), line].join('');
         if (byInode.add(text)) await byInode.spill();
       }
     }
   }
 
   /** As in `readChain`, the part before a missing one takes its place. */
-  private parentOf(part: ListedPart, { previous }: PartHeader, indexes: Map<string, number>):
-  number {
-    if (previous === null) return -1;
-
+  private parentOf(part: ListedPart, previous: string, indexes: Map<string, number>): number {
     const isInNumbering = (other: ListedPart): boolean => offsetOf(other) === offsetOf(part);
     const index = indexes.get(previous) ?? -1;
     const linked = this.parts[index];
@@ -488,7 +548,8 @@ export class Timeline implements AsyncDisposable {
       this.chainStarts[next.part] === this.chainStarts[part];
     const endingIfLost = lossIn(successor, places);
     const changeIfLost = lossIn(next, places);
-    const changeIfKept = directory !== 0 && inode.mtime !== next?.inode?.mtime ? 'modified' : 'none';
+    const isModified = directory !== 0 && inode.mtime !== next?.inode?.mtime;
+    const changeIfKept = isModified ? 'modified' : 'none';
 
     for (const place of places) {
       let ending: Span['ending'] = to === this.parts.length ? 'kept' : 'deleted';

@@ -9,7 +9,7 @@
  * catalogue has had its path since. It was then deleted after the restore.
  */
 import { joinSorted } from '../../util/join.js';
-import type { LastState } from '../catalogue/history.js';
+import type { LastState } from '../catalogue/timeline.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Entry, Namespace } from '../catalogue/snapshot.js';

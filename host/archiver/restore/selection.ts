@@ -17,14 +17,11 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Chain } from '../catalogue/chain.js';
-import type { LastState } from '../catalogue/history.js';
-import { lastStates } from '../catalogue/history.js';
+import type { LastState } from '../catalogue/timeline.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
-import { offsetOf } from '../catalogue/positions.js';
 import { NameHistory, RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
 import { Timeline } from '../catalogue/timeline.js';
@@ -75,8 +72,6 @@ function innerPrefixes({ shown, literal, symlinkDepth }: Source): Path[] {
 
 const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
 
-/** Without a timeline, each path is resolved once for each part. This many take about a second. */
-const RESOLUTIONS_MAX = 500_000;
 /** The entries that partial restores have omitted are selected in memory. */
 const OMITTED_MAX = 20_000;
 
@@ -138,8 +133,8 @@ export class Selection implements AsyncDisposable {
   private readonly snapshots: Snapshot[] = [];
   private readonly views = new Map<ListedPart, SnapshotView>();
   private timeline: Timeline | null = null;
-  /** By part id: the oldest predecessor that `isOneChain` has reached; null if none is known. */
-  private readonly ancestors = new Map<string, string | null>();
+  /** The one that was searched last. It may be closed, but still knows its parts. */
+  private searched: Timeline | null = null;
   private isBatched = false;
   private omittedCount = 0;
   /** The named directories, except the root. */
@@ -287,7 +282,7 @@ export class Selection implements AsyncDisposable {
       const [written, followed] = [literals.get(literal as Path) as LastState, resolved.get(names)];
       const last = written.entries.at(-1)?.inode;
       if (endsInSlash(shown) && last !== undefined && typeOf(last) === 'symlink') continue;
-      if (followed !== undefined && await this.isSameEntry(written, followed)) continue;
+      if (followed !== undefined && this.isSameEntry(written, followed)) continue;
       this.failures.set(names, new Problem('failed', 'a symlink has replaced a directory of this '
         + 'path; add --no-dereference for the earlier file, or give the path without the symlink'));
     }
@@ -365,35 +360,18 @@ export class Selection implements AsyncDisposable {
   }
 
   /** A rebuild reuses inode numbers, and directories that were created together share a crtime. */
-  private async isSameEntry(a: LastState, b: LastState): Promise<boolean> {
+  private isSameEntry(a: LastState, b: LastState): boolean {
     const [first, second] = [a.entries.at(-2)?.inode, b.entries.at(-2)?.inode];
     if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
     const [name, other] = [a, b].map(({ entries }) => entries.at(-1)?.name.toString('latin1'));
     if (name !== other) return false;
     const [earlier, later] = a.part.position < b.part.position ? [a, b] : [b, a];
-    return await this.isOneChain(earlier.part, later.part);
+    return this.isOneChain(earlier.part, later.part);
   }
 
-  /** False also if a part between the two is missing or unreadable: it may have started a chain. */
-  private async isOneChain(first: ListedPart, last: ListedPart): Promise<boolean> {
-    if (offsetOf(first) !== offsetOf(last)) return false;
-
-    const { ancestors, recovery: { store } } = this;
-    const visited: string[] = [];
-    let { id } = last;
-    while (numberOfId(id) > first.number) {
-      const listed = store.find(id);
-      if (listed !== undefined && !ancestors.has(id)) {
-        ancestors.set(id, (await store.read(listed, () => undefined))?.header.previous ?? null);
-      }
-      const ancestor = ancestors.get(id);
-      if (ancestor == null) break;
-      visited.push(id);
-      id = ancestor;
-    }
-    // Otherwise each path of a long list would visit all parts again.
-    for (const each of visited) ancestors.set(each, id);
-    return numberOfId(id) <= first.number;
+  /** Only a search gives states of other parts than the newest. */
+  private isOneChain(first: ListedPart, last: ListedPart): boolean {
+    return this.searched?.isOneChain(first, last) ?? true;
   }
 
   /** An agent catalogues an unfinished restore like any directory. It must hide no history. */
@@ -416,7 +394,7 @@ export class Selection implements AsyncDisposable {
       // A restore creates its directory with that mode. The same directory has got it from a chmod.
       // A rebuild keeps the crtime, but not the inode number.
       const isSame = inodeOf(state).crtime === inodeOf(last).crtime &&
-        (inodeOf(state).ino === inodeOf(last).ino || !await this.isOneChain(state.part, last.part));
+        (inodeOf(state).ino === inodeOf(last).ino || !this.isOneChain(state.part, last.part));
       // A directory cannot be the restore of another type of file.
       if (isSame || typeOf(inodeOf(state)) !== 'directory') continue;
       states.set(path, { ...state, unfinished: last });
@@ -424,16 +402,22 @@ export class Selection implements AsyncDisposable {
     return states;
   }
 
-  /** Batches share a timeline, so that the history is not read again for each. */
+  /** Only directories need the whole history. Batches share that, so it is read only once. */
   private async search(paths: readonly Path[],
     isIgnored: (inodes: readonly InodeLine[]) => boolean): Promise<Map<Path, LastState>> {
-    const { history, search } = this.recovery;
-    if (!this.isBatched && paths.length * history.parts.length <= RESOLUTIONS_MAX) {
-      return lastStates(history, paths, search, isIgnored);
-    }
     const sorted = paths.map((path) => ({ path, key: encodeNames(path) }))
       .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
-    return (await this.loadTimeline()).lastStates(sorted, isIgnored);
+
+    if (!this.isBatched && this.timeline === null) {
+      const { history, search, effects: { scratch } } = this.recovery;
+      await using narrow = await Timeline.load(history, scratch, { ...search, only: paths });
+      this.searched = narrow;
+      const states = await narrow.lastStates(sorted, isIgnored);
+      const inodes = [...states.values()].map(inodeOf);
+      if (inodes.every((inode) => typeOf(inode) !== 'directory')) return states;
+    }
+    this.searched = await this.loadTimeline();
+    return this.searched.lastStates(sorted, isIgnored);
   }
 
   /** @param inherited the snapshot of a named directory above, if it has this one too */

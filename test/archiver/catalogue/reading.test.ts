@@ -3,7 +3,7 @@
  */
 import { gunzipSync } from 'node:zlib';
 import t from 'tap';
-import { lastStates } from '../../../host/archiver/catalogue/history.js';
+import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { LINE_BYTES_MAX, decodeLine, encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { Part, PartBuilder } from '../../../host/archiver/catalogue/part.js';
@@ -140,7 +140,9 @@ t.test('the latest line counts, at any time', async (t) => {
   const store = await PartStore.list(targets, ARCHIVE);
   const paths = ['d/a', 'd/b', 'b'].map((path) => path.split('/').map((name) => Buffer.from(name)));
   const lineage = await Lineage.allTimelines(store);
-  const states = await lastStates(lineage, paths, { warn: () => undefined });
+  await using history =
+    await Timeline.load(lineage, memoryScratch, { warn: () => undefined, only: paths });
+  const states = await history.lastStates(paths, () => false);
   t.strictSame(paths.map((path) => states.get(path)?.part.id), [idOf(1), idOf(3), undefined]);
 });
 

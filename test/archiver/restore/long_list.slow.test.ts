@@ -4,7 +4,7 @@
  */
 import * as fs from 'node:fs';
 import t from 'tap';
-import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
+import { PathHistory } from '../../../host/archiver/catalogue/timeline.js';
 import { SourceList } from '../../../host/archiver/restore/long_list.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { seeded } from '../../lib/core.js';
@@ -152,10 +152,11 @@ t.test('one batch of many deleted paths is not resolved once for each part', asy
   a.part([archived(3, [[1, 'f']], f)]);
   a.part([deleted(3)]);
   for (let i = 0; i < 200; i++) a.part([]);
-  const { prototype } = Timeline;
-  const calls = t.capture(prototype, 'lastStates', Reflect.get(prototype, 'lastStates'));
+  const { prototype } = PathHistory;
+  const calls = t.capture(prototype, 'entryAt', Reflect.get(prototype, 'entryAt'));
   for (const paths of [['f'], [...names, 'f']]) {
     await a.restore(paths, { args: { batchPaths: Infinity } });
-    t.strictSame([a.files(), calls().length], [{ f: 'f' }, Number(paths.length > 1)]);
+    t.strictSame(a.files(), { f: 'f' });
+    t.ok(calls().length < 20, 'states that were resolved');
   }
 });
