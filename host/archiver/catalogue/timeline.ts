@@ -260,6 +260,8 @@ export class Timeline implements AsyncDisposable {
   private readonly parents: number[] = [];
   /** For each part, the lowest number that its links lead to without a gap. */
   private readonly oldestLinked = new Map<ListedPart, number>();
+  /** For each part, its gap (`replay.ts`). */
+  private readonly gaps: number[] = [];
   /** For each part, the parts whose chain includes it. */
   private reaches: Range[][] = [];
   /** From the root along the path of the last lookup. */
@@ -365,6 +367,12 @@ export class Timeline implements AsyncDisposable {
     return states;
   }
 
+  /** Whether a part has a base, and every part of its chain was readable. */
+  hasChain(part: number): boolean {
+    const base = this.headers[part]?.base ?? null;
+    return base !== null && (this.gaps[part] ?? base) < base;
+  }
+
   /** False also if a part between the two is missing or unreadable: it may have started a chain. */
   isOneChain(first: ListedPart, last: ListedPart): boolean {
     const oldest = this.oldestLinked.get(last) ?? last.number;
@@ -428,6 +436,7 @@ export class Timeline implements AsyncDisposable {
       indexes.set(listed.id, i);
       this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
       this.branches.push(branch);
+      this.gaps.push(gap);
       this.oldestLinked.set(listed, Math.max(chain, gap));
       this.headers.push(contents.header);
 

@@ -1,7 +1,7 @@
 /**
  * Lists the versions of a path that `restore --at` can return.
  *
- * One pass over an excerpt of the catalogue resolves the path as of every part. Wherever the result
+ * The history of an excerpt of the catalogue gives the path's state as of every part. Wherever that
  * may have changed, the code of `restore` selects the part for that time and chooses the record.
  * Two results are the same version if they agree in type, contents, mtime, mode and owner.
  *
@@ -18,13 +18,12 @@ import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { ROOT_INO, inoOfLine } from '../catalogue/line.js';
 import { Lineage } from '../catalogue/lineage.js';
-import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
-import type { ListedPart } from '../catalogue/part_store.js';
+import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
-import { replay } from '../catalogue/replay.js';
+import type { Entry } from '../catalogue/snapshot.js';
+import { Timeline } from '../catalogue/timeline.js';
 import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
 import { LaterCopies } from './later_copies.js';
@@ -47,20 +46,6 @@ export interface PathVersion {
   isInconsistent: boolean;
 }
 
-interface Line {
-  inode: InodeLine;
-  text: string;
-  /** Of its part. */
-  number: number;
-}
-
-/** The namespace as of one part. */
-interface State {
-  /** The latest lines that have a name of the path, by inode number; the latest of them last. */
-  lines: ReadonlyMap<number, Line>;
-  root: InodeLine | null;
-}
-
 /** What `restore` finds if it selects a part. */
 interface Found {
   item: Item;
@@ -68,39 +53,16 @@ interface Found {
   epoch: number;
 }
 
-function stateAfter(before: State, part: PartContents, path: Path): State {
-  const number = numberOfId(part.header.id);
-  const lines = new Map([...before.lines]
-    .filter(([, line]) => line.number >= (part.header.base ?? 0)));
-  let { root } = before;
-  for (const text of [...part.batches()].flat()) {
-    lines.delete(inoOfLine(text) ?? 0);
-    const inode = decoded(text);
-    if (inode?.ino === ROOT_INO) root = inode;
-    if (inode?.links.some(({ name }) => path.some((each) => each.equals(name))) === true) {
-      lines.set(inode.ino, { inode, text, number });
-    }
-  }
-  return { lines, root };
+function namedItem(entries: readonly Entry[], position: number): Item {
+  let item: Item | null = null;
+  for (const entry of entries) item = childItem(item, entry, position);
+  return { ...item as Item, role: 'named' };
 }
 
-/** As in a snapshot, the latest line gets a name, and a directory has only its first. */
-function resolve({ lines }: State, path: Path, position: number):
-{ item: Item; text: string; entries: Item[] } | null {
-  const entries: Item[] = [];
-  let found = null as { item: Item; text: string } | null;
-  for (const name of path) {
-    const parent: Item | null = found?.item ?? null;
-    if (parent !== null && typeOf(parent.inode) !== 'directory') return null;
-    const line = [...lines.values()].findLast(({ inode }) => inode.links
-      .slice(0, typeOf(inode) === 'directory' ? 1 : undefined)
-      .some((link) => link.dir === (parent?.inode.ino ?? ROOT_INO) && link.name.equals(name)));
-    if (line === undefined) return null;
-    const entry = { name, nlink: line.inode.links.length, inode: { ...line.inode, links: [] } };
-    found = { item: { ...childItem(parent, entry, position), role: 'named' }, text: line.text };
-    entries.push(found.item);
-  }
-  return found && { ...found, entries };
+async function hasFiles(store: PartStore, listed: ListedPart): Promise<boolean> {
+  const part = await store.read(listed, () => undefined);
+  const lines = [...part?.batches() ?? []].flat();
+  return lines.some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
 }
 
 const isInconsistent = ({ contents }: Pick<Leaf, 'contents'>): boolean =>
@@ -125,38 +87,34 @@ class Lister {
   }
 
   async resolveAll(path: Path): Promise<void> {
-    const { recovery: { access, store, warn }, excerpt } = this;
+    const { recovery: { access, effects, store, warn }, excerpt } = this;
     for (const { number } of store.parts.filter((part) => excerpt.isFlawed(part))) {
       warn(`catalogue part ${number} has invalid lines`);
       this.isComplete = false;
     }
-    const parts = replay(Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part)), {
-      order: 'oldestFirst', warn,
-      onUnreadable: () => { this.isComplete = false; },
-    });
+    const lineage = Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part));
+    await using timeline = await Timeline.load(lineage, effects.scratch, { warn, only: [path] });
+    this.isComplete &&= timeline.isComplete;
 
-    const states = new Map<string | null, State>();
+    const history = await timeline.lookup(path);
+    if (history === null) return;
+
     let epoch = 0;
-    let lastText = '';
-    for await (const { listed, contents: part, gap } of parts) {
-      const { previous, base } = part.header;
-      const before = states.get(previous) ?? { lines: new Map(), root: null };
-      const state = stateAfter(before, part, path);
-      states.set(listed.id, state);
+    for (const { from, to } of history.spans) {
+      epoch++;
+      for (const [i, listed] of timeline.parts.slice(from, to).entries()) {
+        // A file without a copy gets the data of another line.
+        if (await hasFiles(store, listed)) epoch++;
+        if (!timeline.hasChain(from + i)) continue;
 
-      let found = base === null || gap >= base ? null : resolve(state, path, listed.position);
-      if (found && await access?.mayRestore(state.root, found.entries, listed.position) === false) {
-        found = null;
+        const [root, ...entries] = history.entriesAt(from + i);
+        const isAllowed = await access?.mayRestore(root?.inode ?? null, entries, listed.position);
+        if (isAllowed === false) continue;
+
+        const item = namedItem(entries, listed.position);
+        this.found.set(listed, { item, epoch });
+        this.later.announce(item.inode, listed.position, false);
       }
-      // A file without a copy gets the data of another line.
-      const hasFiles = [...part.batches()].flat()
-        .some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
-      if (hasFiles || found?.text !== lastText) epoch++;
-      lastText = found?.text ?? '';
-      if (found === null) continue;
-
-      this.found.set(listed, { item: found.item, epoch });
-      this.later.announce(found.item.inode, listed.position, false);
     }
   }
 

@@ -123,7 +123,8 @@ onEachSample('the last state of a path is that of the last snapshot with it', as
     const states = await statesIn(s, path);
     const last = states.findLastIndex((state) => state !== null);
 
-    await using narrow = await Timeline.load(s.lineage, memoryScratch, { ...OPTIONS, only: [path] });
+    await using narrow =
+      await Timeline.load(s.lineage, memoryScratch, { ...OPTIONS, only: [path] });
     for (const history of [s.timeline, narrow]) {
       const state = (await history.lastStates([path], () => false)).get(path);
       assert.deepEqual([state?.part.id, state?.entries.map(textOf).at(-1)],
