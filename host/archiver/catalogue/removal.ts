@@ -2,7 +2,7 @@
  * A deleted directory as it was before its removal began. `rm -r` can span any number of parts, so
  * the last snapshot with the directory has only what was removed last.
  *
- *   the spans of a timeline --> the events of each name --> a tally for each part
+ *   the spans of the history --> the events of each name --> a tally for each part
  *
  * The catalogue does not say which deletions belong together; `startOf` infers it, and includes
  * them when in doubt. Memory is linear in the parts and in the deleted hard links.
@@ -20,8 +20,8 @@ import { ROOT_INO } from './line.js';
 import type { ListedPart } from './part_store.js';
 import { comesAfter } from './positions.js';
 import type { Entry, Namespace } from './snapshot.js';
-import type { Timeline } from './timeline.js';
-import { entryOf } from './timeline.js';
+import type { History } from './history.js';
+import { entryOf } from './history.js';
 
 /** A removal has ended if a part this much later shows no further deletion. */
 const PAUSE_MS = 60 * MINUTE_MS;
@@ -33,7 +33,7 @@ const INTERRUPTED_PAUSE_MS = 3 * DAY_MS;
 interface NameEvent {
   /** Hexadecimal. */
   name: string;
-  /** The index of its part in the timeline. */
+  /** The index of its part in the history. */
   part: number;
   /** `modified`: the mtime of a directory has changed. */
   kind: 'added' | 'deleted' | 'moved' | 'modified';
@@ -47,45 +47,40 @@ type Tally = Record<NameEvent['kind'], number>;
 
 const oldestFirst = (a: NameEvent, b: NameEvent): number => a.part - b.part || a.ino - b.ino;
 
-/** The changes of names in all readable parts. */
-export class NameHistory {
-  constructor(readonly timeline: Timeline) {}
+/**
+ * The times of the first `count` parts and `endMs`, on a clock that stops while one of `dirs` is
+ * deferred.
+ */
+function timesOf({ parts, headers }: History, count: number, endMs: number, dirs: InoBitmap):
+number[] {
+  let stoppedMs = 0;
+  return [...parts.slice(0, count).map(({ timeMs }) => timeMs), endMs].map((timeMs, i, all) => {
+    const isStopped = headers[i - 1]?.deferred?.some((dir) => dirs.has(dir)) === true;
+    if (isStopped) stoppedMs += timeMs - (all[i - 1] ?? timeMs);
+    return timeMs - stoppedMs;
+  });
+}
 
-  /**
-   * The times of the first `count` parts and `endMs`, on a clock that stops while one of `dirs` is
-   * deferred.
-   */
-  timesMs(count: number, endMs: number, dirs: InoBitmap): number[] {
-    const { parts, headers } = this.timeline;
-    let stoppedMs = 0;
-    return [...parts.slice(0, count).map(({ timeMs }) => timeMs), endMs].map((timeMs, i, all) => {
-      const isStopped = headers[i - 1]?.deferred?.some((dir) => dirs.has(dir)) === true;
-      if (isStopped) stoppedMs += timeMs - (all[i - 1] ?? timeMs);
-      return timeMs - stoppedMs;
-    });
-  }
+/** The events of a directory in a range of parts, by name, and then oldest first. */
+export async function* eventsIn(history: History, dir: number, first: number, last: number,
+  only?: Buffer): AsyncGenerator<NameEvent, undefined> {
+  const isInRange = (part: number): boolean => part >= first && part <= last;
+  // The spans of a name are sorted by their start, but a deletion can be recorded late.
+  const events: NameEvent[] = [];
+  for await (const span of history.spansIn(dir, only)) {
+    const { name, ino, from, change, changedIn } = span;
+    if (events.length > 0 && events[0]?.name !== name) yield* events.splice(0).sort(oldestFirst);
 
-  /** The events of a directory in a range of parts, by name, and then oldest first. */
-  async *eventsIn(dir: number, first: number, last: number, only?: Buffer):
-  AsyncGenerator<NameEvent, undefined> {
-    const isInRange = (part: number): boolean => part >= first && part <= last;
-    // The spans of a name are sorted by their start, but a deletion can be recorded late.
-    const events: NameEvent[] = [];
-    for await (const span of this.timeline.spansIn(dir, only)) {
-      const { name, ino, from, change, changedIn } = span;
-      if (events.length > 0 && events[0]?.name !== name) yield* events.splice(0).sort(oldestFirst);
-
-      const entry = (): Entry => entryOf(span);
-      if (span.isNew && isInRange(from)) {
-        events.push({ name, part: from, kind: 'added', ino, entry });
-      }
-      if (change !== 'none' && isInRange(changedIn)) {
-        events.push({ name, part: changedIn, kind: change, ino, entry });
-      }
+    const entry = (): Entry => entryOf(span);
+    if (span.isNew && isInRange(from)) {
+      events.push({ name, part: from, kind: 'added', ino, entry });
     }
-    yield* events.sort(oldestFirst);
-    return undefined;
+    if (change !== 'none' && isInRange(changedIn)) {
+      events.push({ name, part: changedIn, kind: change, ino, entry });
+    }
   }
+  yield* events.sort(oldestFirst);
+  return undefined;
 }
 
 /**
@@ -128,8 +123,8 @@ export class RemovedTree implements Namespace {
   /** The inodes that have got a name within the tree after the snapshot. */
   private readonly renamed = new InoBitmap();
 
-  private constructor(private readonly history: NameHistory, private readonly snapshot: Namespace) {
-    const { parts, chainStarts } = history.timeline;
+  private constructor(private readonly history: History, private readonly snapshot: Namespace) {
+    const { parts, chainStarts } = history;
     this.chain = snapshot.chain;
     this.end = parts.findLastIndex((part) => !comesAfter(part, snapshot.chain.head)) + 1;
     this.start = chainStarts[this.end - 1] ?? 0;
@@ -140,14 +135,14 @@ export class RemovedTree implements Namespace {
    * @param snapshot the last one with the directory
    * @param path the inodes from below the root to the directory
    */
-  static async of(history: NameHistory, snapshot: Namespace, path: readonly number[],
+  static async of(history: History, snapshot: Namespace, path: readonly number[],
     nowMs: number): Promise<RemovedTree> {
     const tree = new RemovedTree(history, snapshot);
     const { tallies, left, visited } = await tree.survey(path.at(-1) ?? ROOT_INO);
     for (const dir of [ROOT_INO, ...path]) visited.add(dir);
     // An unreadable part may have ended the removal, long before the next readable one.
-    const next = history.timeline.listed.find((part) => comesAfter(part, snapshot.chain.head));
-    const timesMs = history.timesMs(tree.end, next?.timeMs ?? nowMs, visited);
+    const next = history.listed.find((part) => comesAfter(part, snapshot.chain.head));
+    const timesMs = timesOf(history, tree.end, next?.timeMs ?? nowMs, visited);
     tree.start = startOf(tallies, timesMs, left);
     for (const [part, { added, deleted, moved }] of tallies) {
       if (part < tree.start) tree.leftOut.deleted += deleted;
@@ -158,12 +153,12 @@ export class RemovedTree implements Namespace {
 
   /** The last part before the removal began. */
   get before(): ListedPart {
-    return this.history.timeline.parts[this.start - 1] ?? this.chain.head;
+    return this.history.parts[this.start - 1] ?? this.chain.head;
   }
 
   async *children(dir: number): AsyncGenerator<Entry, void, undefined> {
     const entries = this.snapshot.children(dir);
-    const events = this.history.eventsIn(dir, this.start, this.last);
+    const events = eventsIn(this.history, dir, this.start, this.last);
     let [entry, event] = [await entries.next(), (await events.next()).value];
     for (;;) {
       const own = entry.done === true ? null : entry.value;
@@ -183,7 +178,7 @@ export class RemovedTree implements Namespace {
 
   /** The directory itself, which is an entry of `dir`. */
   async top(dir: number, entry: Entry): Promise<Entry> {
-    for await (const event of this.history.eventsIn(dir, this.start, this.last, entry.name)) {
+    for await (const event of eventsIn(this.history, dir, this.start, this.last, entry.name)) {
       if (event.kind === 'modified' && event.ino === entry.inode.ino) {
         return this.asBefore(entry, [event]);
       }
@@ -210,7 +205,7 @@ export class RemovedTree implements Namespace {
         left++;
         if (typeOf(inode) === 'directory') open.push(inode.ino);
       }
-      for await (const event of this.history.eventsIn(dir, this.start, this.last)) {
+      for await (const event of eventsIn(this.history, dir, this.start, this.last)) {
         const tally = tallies.get(event.part) ?? { added: 0, deleted: 0, moved: 0, modified: 0 };
         tallies.set(event.part, tally);
         tally[event.kind]++;

@@ -42,7 +42,7 @@ export interface Entry {
 /** What a walk needs. */
 export type Namespace = Pick<Snapshot, 'chain' | 'children'>;
 
-/** A snapshot, or the same state from a `Timeline`. */
+/** A snapshot, or the same state from a `History`. */
 export interface SnapshotView extends Namespace, Pick<Snapshot, 'root'> {
   lookup(path: readonly [Buffer], dir: number): Promise<Entry | null>;
 }

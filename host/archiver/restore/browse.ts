@@ -19,7 +19,7 @@ import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { LineFile } from '../spill/sorter.js';
-import { Timeline } from '../catalogue/timeline.js';
+import { History } from '../catalogue/history.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Found, Removal } from './browse/deleted.js';
 import { DeletedPaths } from './browse/deleted.js';
@@ -111,13 +111,13 @@ export class Browser {
   async *listDeleted(): AsyncGenerator<HistoryRow, void, undefined> {
     const { recovery } = this;
     await this.narrow({ readsHistory: true });
-    const { history, store } = recovery;
+    const { history: lineage, store } = recovery;
     await using snapshot = await this.load(undefined);
     await this.checkSymlinks(snapshot, true);
-    await using timeline = await Timeline.load(history, recovery.effects.scratch, recovery.search);
+    await using history = await History.load(lineage, recovery.effects.scratch, recovery.search);
     // A target that is down can have old parts that the others lack.
-    if (!timeline.isComplete || store.unreachable.length > 0) recovery.doubts.add('gaps');
-    const deleted = new DeletedPaths(timeline, snapshot, this.mount, this.scope);
+    if (!history.isComplete || store.unreachable.length > 0) recovery.doubts.add('gaps');
+    const deleted = new DeletedPaths(history, snapshot, this.mount, this.scope);
     yield* this.rows(snapshot, (path) => deleted.below(path));
   }
 

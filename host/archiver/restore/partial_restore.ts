@@ -9,11 +9,10 @@
  * catalogue has had its path since. It was then deleted after the restore.
  */
 import { joinSorted } from '../../util/join.js';
-import type { LastState } from '../catalogue/timeline.js';
+import type { History, LastState } from '../catalogue/history.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Entry, Namespace } from '../catalogue/snapshot.js';
-import type { Timeline } from '../catalogue/timeline.js';
 import { MINUTE_MS } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
 import { TEMPORARY_PREFIX, looksUnfinished } from './tree.js';
@@ -64,17 +63,17 @@ function isVersionOf({ mtime, size }: InodeLine, line: InodeLine): boolean {
 }
 
 /** Whether a file equals a version that its path has had up to that position. */
-async function isArchivedVersion(timeline: Timeline, file: LastState, lastPosition: number):
+async function isArchivedVersion(history: History, file: LastState, lastPosition: number):
 Promise<boolean> {
-  const history = await timeline.lookup(namesAlong(file));
-  return history !== null && history.spans
-    .filter(({ from }) => (timeline.parts[from]?.position ?? Infinity) <= lastPosition)
-    .map(({ from }) => history.entryAt(from).inode)
+  const past = await history.lookup(namesAlong(file));
+  return past !== null && past.spans
+    .filter(({ from }) => (history.parts[from]?.position ?? Infinity) <= lastPosition)
+    .map(({ from }) => past.entryAt(from).inode)
     .some((earlier) => isVersionOf(inodeOf(file), earlier));
 }
 
 /** Whether an unfinished restore has contents that the deleted directory lacks. */
-export async function hasNewContents(timeline: Timeline, unfinished: TreeState, deleted: TreeState,
+export async function hasNewContents(history: History, unfinished: TreeState, deleted: TreeState,
   mayList: MayList): Promise<boolean> {
   for await (const { state, counterpart } of compare(unfinished, deleted, mayList)) {
     const { name, inode } = state.entries.at(-1) as Entry;
@@ -84,7 +83,7 @@ export async function hasNewContents(timeline: Timeline, unfinished: TreeState, 
     // A file can have got an older version. Other types get their name before their mtime.
     const isRestored = typeOf(inode) === 'file'
       ? isVersionOf(inode, counterpart) ||
-        await isArchivedVersion(timeline, state, deleted.part.position)
+        await isArchivedVersion(history, state, deleted.part.position)
       : inode.target.equals(counterpart.target);
     if (!isRestored) return true;
   }
@@ -104,25 +103,25 @@ export async function mayBeUserRestore(state: TreeState, oldestMs: number): Prom
 }
 
 /** The inodes that have had a path since its state, outside unfinished restores. */
-async function laterInodes(timeline: Timeline, state: LastState): Promise<InodeLine[]> {
-  const history = await timeline.lookup(namesAlong(state));
-  if (history === null) return [];
+async function laterInodes(history: History, state: LastState): Promise<InodeLine[]> {
+  const past = await history.lookup(namesAlong(state));
+  if (past === null) return [];
 
-  return history.spans
-    .filter(({ to }) => (timeline.parts[to - 1]?.position ?? 0) > state.part.position)
-    .filter(({ to }) => !history.entriesAt(to - 1).some(({ inode }) => looksUnfinished(inode)))
-    .map(({ to }) => history.entryAt(to - 1).inode);
+  return past.spans
+    .filter(({ to }) => (history.parts[to - 1]?.position ?? 0) > state.part.position)
+    .filter(({ to }) => !past.entriesAt(to - 1).some(({ inode }) => looksUnfinished(inode)))
+    .map(({ to }) => past.entryAt(to - 1).inode);
 }
 
 /** Whether a directory was deleted, not moved, and then restored in place. */
-async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<boolean> {
-  const history = await timeline.lookup(namesAlong(earlier));
-  const last = history?.spans.find(({ to }) => timeline.parts[to - 1] === earlier.part);
+async function wasRestored(history: History, earlier: TreeState): Promise<boolean> {
+  const past = await history.lookup(namesAlong(earlier));
+  const last = past?.spans.find(({ to }) => history.parts[to - 1] === earlier.part);
   if (last?.ending !== 'deleted') return false;
 
   const hasReturned = async (state: LastState): Promise<boolean> => {
     const { mtime, crtime } = inodeOf(state);
-    return (await laterInodes(timeline, state))
+    return (await laterInodes(history, state))
       .some((later) => later.mtime === mtime && later.crtime !== crtime && isBackdated(later));
   };
   if (await hasReturned(earlier)) return true;
@@ -134,22 +133,22 @@ async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<bool
 }
 
 /** @returns the uid that restored a deleted directory in place, or null */
-export async function restoringUid(timeline: Timeline, earlier: TreeState): Promise<number | null> {
-  const [first] = await laterInodes(timeline, earlier);
+export async function restoringUid(history: History, earlier: TreeState): Promise<number | null> {
+  const [first] = await laterInodes(history, earlier);
   if (first === undefined || first.uid === 0) return null;
 
   // `user/owner_rules.ts` refuses any other directory, so a program such as tar has made it.
   const { uid, mode } = inodeOf(earlier);
   const isShared = uid === 0 && (mode & STICKY) === 0 && (mode & GROUP_OR_OTHER_WRITE) !== 0;
   if (uid !== first.uid && !isShared) return null;
-  return await wasRestored(timeline, earlier) ? first.uid : null;
+  return await wasRestored(history, earlier) ? first.uid : null;
 }
 
 /** What the restore of `uid` has left out. A directory stands for all its contents. */
-export async function* omittedEntries(timeline: Timeline, deleted: TreeState, restored: TreeState,
+export async function* omittedEntries(history: History, deleted: TreeState, restored: TreeState,
   uid: number, mayList: MayList): AsyncGenerator<TreeState> {
   for await (const { state, counterpart } of compare(deleted, restored, mayList)) {
     if (counterpart !== undefined || inodeOf(state).uid === uid) continue;
-    if ((await laterInodes(timeline, state)).length === 0) yield state;
+    if ((await laterInodes(history, state)).length === 0) yield state;
   }
 }

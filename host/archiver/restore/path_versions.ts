@@ -23,7 +23,7 @@ import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
 import type { Entry } from '../catalogue/snapshot.js';
-import { Timeline } from '../catalogue/timeline.js';
+import { History } from '../catalogue/history.js';
 import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
 import { LaterCopies } from './later_copies.js';
@@ -93,21 +93,21 @@ class Lister {
       this.isComplete = false;
     }
     const lineage = Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part));
-    await using timeline = await Timeline.load(lineage, effects.scratch, { warn, only: [path] });
-    this.isComplete &&= timeline.isComplete;
+    await using history = await History.load(lineage, effects.scratch, { warn, only: [path] });
+    this.isComplete &&= history.isComplete;
 
-    const history = await timeline.lookup(path);
-    if (history === null) return;
+    const past = await history.lookup(path);
+    if (past === null) return;
 
     let epoch = 0;
-    for (const { from, to } of history.spans) {
+    for (const { from, to } of past.spans) {
       epoch++;
-      for (const [i, listed] of timeline.parts.slice(from, to).entries()) {
+      for (const [i, listed] of history.parts.slice(from, to).entries()) {
         // A file without a copy gets the data of another line.
         if (await hasFiles(store, listed)) epoch++;
-        if (!timeline.hasChain(from + i)) continue;
+        if (!history.hasChain(from + i)) continue;
 
-        const [root, ...entries] = history.entriesAt(from + i);
+        const [root, ...entries] = past.entriesAt(from + i);
         const isAllowed = await access?.mayRestore(root?.inode ?? null, entries, listed.position);
         if (isAllowed === false) continue;
 

@@ -2,7 +2,7 @@
  * The paths that `restore` was given, merged into one tree with their ancestors.
  *
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
- * history, all in one pass. Only a deleted directory needs a timeline: the last state with it,
+ * history, all in one pass. Only a deleted directory needs all of it: the last state with it,
  * and the names that its removal had taken by then (`catalogue/removal.ts`). A directory that a
  * user has restored in part also gets the omitted entries (`partial_restore.ts`).
  *
@@ -17,14 +17,14 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Chain } from '../catalogue/chain.js';
-import type { LastState } from '../catalogue/timeline.js';
+import type { LastState } from '../catalogue/history.js';
+import { History } from '../catalogue/history.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
-import { NameHistory, RemovedTree } from '../catalogue/removal.js';
+import { RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
-import { Timeline } from '../catalogue/timeline.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { encodeNames } from './item_text.js';
@@ -132,9 +132,9 @@ export class Selection implements AsyncDisposable {
   /** Those that were loaded for deleted directories. */
   private readonly snapshots: Snapshot[] = [];
   private readonly views = new Map<ListedPart, SnapshotView>();
-  private timeline: Timeline | null = null;
+  private history: History | null = null;
   /** The one that was searched last. It may be closed, but still knows its parts. */
-  private searched: Timeline | null = null;
+  private searched: History | null = null;
   private isBatched = false;
   private omittedCount = 0;
   /** The named directories, except the root. */
@@ -257,7 +257,7 @@ export class Selection implements AsyncDisposable {
         if (deleted === null) continue;
 
         const unrestricted = { ...deleted, tree: deleted.removal };
-        const uid = await restoringUid(await this.loadTimeline(), unrestricted);
+        const uid = await restoringUid(await this.loadHistory(), unrestricted);
         if (uid === null) continue;
 
         await this.addOmitted(path, deleted, uid);
@@ -317,7 +317,7 @@ export class Selection implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.links[Symbol.asyncDispose]();
-    await this.timeline?.[Symbol.asyncDispose]();
+    await this.history?.[Symbol.asyncDispose]();
   }
 
   /** A replaced directory that had a symlink on the path lacks the literal path itself. */
@@ -408,15 +408,15 @@ export class Selection implements AsyncDisposable {
     const sorted = paths.map((path) => ({ path, key: encodeNames(path) }))
       .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
 
-    if (!this.isBatched && this.timeline === null) {
-      const { history, search, effects: { scratch } } = this.recovery;
-      await using narrow = await Timeline.load(history, scratch, { ...search, only: paths });
+    if (!this.isBatched && this.history === null) {
+      const { history: lineage, search, effects: { scratch } } = this.recovery;
+      await using narrow = await History.load(lineage, scratch, { ...search, only: paths });
       this.searched = narrow;
       const states = await narrow.lastStates(sorted, isIgnored);
       const inodes = [...states.values()].map(inodeOf);
       if (inodes.every((inode) => typeOf(inode) !== 'directory')) return states;
     }
-    this.searched = await this.loadTimeline();
+    this.searched = await this.loadHistory();
     return this.searched.lastStates(sorted, isIgnored);
   }
 
@@ -482,13 +482,13 @@ export class Selection implements AsyncDisposable {
     return entries;
   }
 
-  private async loadTimeline(): Promise<Timeline> {
-    const { history, search, effects: { scratch } } = this.recovery;
-    return this.timeline ??= await Timeline.load(history, scratch, search);
+  private async loadHistory(): Promise<History> {
+    const { history: lineage, search, effects: { scratch } } = this.recovery;
+    return this.history ??= await History.load(lineage, scratch, search);
   }
 
   private async snapshotAt(part: ListedPart): Promise<SnapshotView> {
-    let view = this.views.get(part) ?? (await this.loadTimeline()).viewAt(part);
+    let view = this.views.get(part) ?? (await this.loadHistory()).viewAt(part);
     if (view === null) {
       const snapshot = await this.recovery.load(part.id);
       this.snapshots.push(snapshot);
@@ -527,14 +527,14 @@ export class Selection implements AsyncDisposable {
   private async wasUsed(unfinished: LastState, deleted: TreeState): Promise<boolean> {
     const tree = await this.snapshotAt(unfinished.part).catch(nullIfGap);
     if (tree === null) return false;
-    return await hasNewContents(await this.loadTimeline(), { ...unfinished, tree }, deleted,
+    return await hasNewContents(await this.loadHistory(), { ...unfinished, tree }, deleted,
       (state) => this.isAllowed(state));
   }
 
   private async addOmitted(path: Path, deleted: RemovedState, uid: number): Promise<void> {
     const restored = this.trees.get(path) as TreeState;
     const countBefore = this.omittedCount;
-    const omitted = omittedEntries(await this.loadTimeline(), deleted, restored, uid,
+    const omitted = omittedEntries(await this.loadHistory(), deleted, restored, uid,
       (state) => this.isAllowed(state));
     for await (const state of omitted) {
       // Further paths would break the sort order of the batches.
@@ -562,7 +562,7 @@ export class Selection implements AsyncDisposable {
 
   private async removedState({ part, root, entries }: LastState): Promise<RemovedState> {
     const { clock } = this.recovery.effects;
-    const history = new NameHistory(await this.loadTimeline());
+    const history = await this.loadHistory();
     const snapshot = await this.snapshotAt(part);
     const entry = entries.at(-1) as Entry;
 

@@ -4,7 +4,7 @@
  *
  * Invariant: a path is added before it is selected, and is selected before it is restored.
  */
-import type { LastState } from '../catalogue/timeline.js';
+import type { LastState } from '../catalogue/history.js';
 import { isBarrier, permissionsOf } from '../catalogue/records.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { Spill } from '../spill/spill_table.js';

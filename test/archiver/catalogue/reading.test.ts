@@ -3,7 +3,7 @@
  */
 import { gunzipSync } from 'node:zlib';
 import t from 'tap';
-import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
+import { History } from '../../../host/archiver/catalogue/history.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { LINE_BYTES_MAX, decodeLine, encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { Part, PartBuilder } from '../../../host/archiver/catalogue/part.js';
@@ -141,7 +141,7 @@ t.test('the latest line counts, at any time', async (t) => {
   const paths = ['d/a', 'd/b', 'b'].map((path) => path.split('/').map((name) => Buffer.from(name)));
   const lineage = await Lineage.allTimelines(store);
   await using history =
-    await Timeline.load(lineage, memoryScratch, { warn: () => undefined, only: paths });
+    await History.load(lineage, memoryScratch, { warn: () => undefined, only: paths });
   const states = await history.lastStates(paths, () => false);
   t.strictSame(paths.map((path) => states.get(path)?.part.id), [idOf(1), idOf(3), undefined]);
 });

@@ -4,7 +4,7 @@
  */
 import * as fs from 'node:fs';
 import t from 'tap';
-import { PathHistory } from '../../../host/archiver/catalogue/timeline.js';
+import { PathHistory } from '../../../host/archiver/catalogue/history.js';
 import { SourceList } from '../../../host/archiver/restore/long_list.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { seeded } from '../../lib/core.js';

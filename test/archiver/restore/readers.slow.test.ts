@@ -11,10 +11,10 @@ import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine, inoOfLine } from '../../../host/archiver/catalogue/line.js';
 import { Lineage } from '../../../host/archiver/catalogue/lineage.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
-import { NameHistory } from '../../../host/archiver/catalogue/removal.js';
+import { eventsIn } from '../../../host/archiver/catalogue/removal.js';
 import type { Entry, Namespace } from '../../../host/archiver/catalogue/snapshot.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
-import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
+import { History } from '../../../host/archiver/catalogue/history.js';
 import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { decodePath } from '../../../host/env/os/path_bytes.js';
@@ -23,7 +23,7 @@ import { ARCHIVE, DIR, FILE, SYMLINK, keyOf } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { BOB } from '../users/in_process.js';
 import { Archive, sourceOf } from './archive.js';
-import { History } from './history.js';
+import { History as RandomHistory } from './history.js';
 
 const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 12);
 const OPTIONS = { scratch: memoryScratch, warn: () => undefined };
@@ -34,7 +34,7 @@ interface Sample {
   store: PartStore;
   lineage: Lineage;
   paths: (readonly Buffer[])[];
-  timeline: Timeline;
+  history: History;
   /** One for each readable part. */
   snapshots: Snapshot[];
   hasAllParts: boolean;
@@ -43,25 +43,25 @@ interface Sample {
 /** Twelve seeds combine three shapes of history with four kinds of loss. */
 async function sampleOf(seed: number): Promise<Sample> {
   const a = new Archive(t);
-  const history = new History(a, seeded(seed));
-  while (history.parts < 25) {
-    if (seed % 3 >= 1 && history.parts % 9 === 4) await history.interim();
-    if (seed % 3 === 2 && history.parts % 9 === 8) await history.diverge();
-    await history.step();
+  const random = new RandomHistory(a, seeded(seed));
+  while (random.parts < 25) {
+    if (seed % 3 >= 1 && random.parts % 9 === 4) await random.interim();
+    if (seed % 3 === 2 && random.parts % 9 === 8) await random.diverge();
+    await random.step();
   }
 
   const victim = 1 + seed % 23;
-  if (seed % 4 === 1) history.expire();
-  if (seed % 4 === 2) history.lose(victim);
+  if (seed % 4 === 1) random.expire();
+  if (seed % 4 === 2) random.lose(victim);
   if (seed % 4 === 3) for (const each of [a.near, a.far]) each.objects.get(keyOf(victim))?.bytes.fill(0);
 
   const store = await PartStore.list([a.near], ARCHIVE);
   const lineage = await Lineage.allTimelines(store);
-  const timeline = await Timeline.load(lineage, memoryScratch, OPTIONS);
+  const history = await History.load(lineage, memoryScratch, OPTIONS);
   const snapshots = await Promise.all(
-    timeline.parts.map(({ id }) => Snapshot.load(store, { ...OPTIONS, headId: id })));
-  const paths = [...history.paths].map((path) => sourceOf(path).names);
-  return { seed, a, store, lineage, paths, timeline, snapshots, hasAllParts: seed % 4 === 0 };
+    history.parts.map(({ id }) => Snapshot.load(store, { ...OPTIONS, headId: id })));
+  const paths = [...random.paths].map((path) => sourceOf(path).names);
+  return { seed, a, store, lineage, paths, history, snapshots, hasAllParts: seed % 4 === 0 };
 }
 
 const samples: Sample[] = [];
@@ -108,7 +108,7 @@ function statesIn({ snapshots }: Sample, path: readonly Buffer[]): Promise<(stri
 
 onEachSample('the spans of a path are its states in the snapshots', async (s) => {
   for (const path of s.paths) {
-    const history = await s.timeline.lookup(path);
+    const history = await s.history.lookup(path);
     const states = s.snapshots.map((_, part) => {
       const exists = history?.spans.some(({ from, to }) => from <= part && part < to) === true;
       return exists ? textOf(history.entryAt(part)) : null;
@@ -124,8 +124,8 @@ onEachSample('the last state of a path is that of the last snapshot with it', as
     const last = states.findLastIndex((state) => state !== null);
 
     await using narrow =
-      await Timeline.load(s.lineage, memoryScratch, { ...OPTIONS, only: [path] });
-    for (const history of [s.timeline, narrow]) {
+      await History.load(s.lineage, memoryScratch, { ...OPTIONS, only: [path] });
+    for (const history of [s.history, narrow]) {
       const state = (await history.lastStates([path], () => false)).get(path);
       assert.deepEqual([state?.part.id, state?.entries.map(textOf).at(-1)],
         [s.snapshots[last]?.chain.head.id, states[last]], path.join('/'));
@@ -134,10 +134,10 @@ onEachSample('the last state of a path is that of the last snapshot with it', as
   return s.paths.length;
 });
 
-onEachSample('a view of a timeline equals the snapshot of that part', async (s) => {
+onEachSample('a view of the history equals the snapshot of that part', async (s) => {
   let count = 0;
   for (const snapshot of s.snapshots) {
-    const view = s.timeline.viewAt(snapshot.chain.head);
+    const view = s.history.viewAt(snapshot.chain.head);
     if (view === null) continue;
     assert.deepEqual([view.chain, view.root, await walkOf(view)],
       [snapshot.chain, snapshot.root, await walkOf(snapshot)]);
@@ -240,12 +240,11 @@ async function droppedNames(store: PartStore): Promise<string[]> {
 }
 
 onEachSample('the events of names are the differences between successive lines', async (s) => {
-  const history = new NameHistory(s.timeline);
   const found: string[] = [];
   for (let dir = 1; dir < 100; dir++) {
-    for await (const { name, part, kind, ino } of history.eventsIn(dir, 0, Infinity)) {
+    for await (const { name, part, kind, ino } of eventsIn(s.history, dir, 0, Infinity)) {
       if (kind !== 'deleted' && kind !== 'moved') continue;
-      found.push(`${dir}/${name} ${s.timeline.parts[part]?.number} ${kind} ${ino}`);
+      found.push(`${dir}/${name} ${s.history.parts[part]?.number} ${kind} ${ino}`);
     }
   }
   assert.deepEqual(found.sort(), (await droppedNames(s.store)).sort());

@@ -26,8 +26,8 @@ import {
 import type { InodeLine } from '../../catalogue/line.js';
 import { Lineage } from '../../catalogue/lineage.js';
 import type { PartStore, ReadFailure } from '../../catalogue/part_store.js';
-import type { PathHistory } from '../../catalogue/timeline.js';
-import { Timeline, entryOf } from '../../catalogue/timeline.js';
+import type { PathHistory } from '../../catalogue/history.js';
+import { History, entryOf } from '../../catalogue/history.js';
 import type { FoundMember } from '../../format/container_repack.js';
 import { segmentPath } from '../../format/container.js';
 import { latin1 } from '../../format/tar.js';
@@ -154,21 +154,21 @@ export class PurgeHistory implements AsyncDisposable {
   async read(scratch: Scratch): Promise<void> {
     const { ctx } = this;
     const lineage = await Lineage.allTimelines(await retainedStore(ctx));
-    await using timeline = await Timeline.load(lineage, scratch,
+    await using history = await History.load(lineage, scratch,
       { warn: (message) => { ctx.log.warn(message); } });
     await using file = new SpillTable(ctx.spill);
     await using directory = new SpillTable(ctx.spill);
-    this.goneMs = this.endMs(timeline, 0);
-    this.latestPartMs = timeline.parts.reduce((max, { timeMs }) => Math.max(max, timeMs), 0);
-    const root = await timeline.lookup([]);
-    if (root !== null) await this.walk(timeline, root, '', { file, directory });
+    this.goneMs = this.endMs(history, 0);
+    this.latestPartMs = history.parts.reduce((max, { timeMs }) => Math.max(max, timeMs), 0);
+    const root = await history.lookup([]);
+    if (root !== null) await this.walk(history, root, '', { file, directory });
 
     for await (const [sightings, crtime] of byCrtime<Sighting>(directory)) {
       const { files } = identify(sightings, this.volumeSinceMs);
-      for (const each of files) await this.addDirectory(timeline, each, BigInt(crtime));
+      for (const each of files) await this.addDirectory(history, each, BigInt(crtime));
     }
     for await (const [sightings, crtime] of byCrtime<Sighting>(file)) {
-      await this.addFiles(timeline, identify(sightings, this.volumeSinceMs), BigInt(crtime));
+      await this.addFiles(history, identify(sightings, this.volumeSinceMs), BigInt(crtime));
     }
   }
 
@@ -222,18 +222,18 @@ export class PurgeHistory implements AsyncDisposable {
     return this.entries.add(containerPrefix(id) + JSON.stringify(entry));
   }
 
-  private async walk(timeline: Timeline, parent: PathHistory, prefix: string,
+  private async walk(history: History, parent: PathHistory, prefix: string,
     sightings: Record<'file' | 'directory', SpillTable>): Promise<void> {
-    for await (const child of timeline.children(parent)) {
+    for await (const child of history.children(parent)) {
       this.ctx.stop.check();
       const path = prefix + latin1(child.name);
-      if (path === this.path) this.noteEnd(timeline, child);
+      if (path === this.path) this.noteEnd(history, child);
 
       const ledgerId = containerOfPath(path);
       for (const span of child.spans) {
         const { inode } = entryOf(span);
         const type = typeOf(inode);
-        const branch = timeline.branches[span.from] ?? 0;
+        const branch = history.branches[span.from] ?? 0;
         if (path === STATE_DIR && !this.volumeSinceMs.has(branch)) {
           this.volumeSinceMs.set(branch, msOf(inode.crtime));
         }
@@ -241,12 +241,12 @@ export class PurgeHistory implements AsyncDisposable {
         if (ledgerId !== null || (type !== 'file' && type !== 'directory')) continue;
 
         const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
-          chain: timeline.chainStarts[span.from] ?? 0,
-          isOpenEnded: timeline.branches[span.to] !== branch && span.change !== 'deleted',
+          chain: history.chainStarts[span.from] ?? 0,
+          isOpenEnded: history.branches[span.to] !== branch && span.change !== 'deleted',
           ...contentsOf(inode) };
         await sightings[type].add(`${inode.crtime} ${JSON.stringify(sighting)}`);
       }
-      if (child.directories.length > 0) await this.walk(timeline, child, `${path}/`, sightings);
+      if (child.directories.length > 0) await this.walk(history, child, `${path}/`, sightings);
     }
   }
 
@@ -258,41 +258,41 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   /** An abandoned timeline can have the path in parts with later numbers and times. */
-  private noteEnd(timeline: Timeline, { spans, last }: PathHistory): void {
+  private noteEnd(history: History, { spans, last }: PathHistory): void {
     this.gonePart = last.to;
     this.goneMs = 0;
     for (const { to } of spans) {
-      this.lastPart = Math.max(this.lastPart ?? 0, timeline.parts[to - 1]?.number ?? 0);
-      this.goneMs = Math.max(this.goneMs, this.endMs(timeline, to));
+      this.lastPart = Math.max(this.lastPart ?? 0, history.parts[to - 1]?.number ?? 0);
+      this.goneMs = Math.max(this.goneMs, this.endMs(history, to));
     }
   }
 
-  private endMs(timeline: Timeline, to: number): number {
-    return timeline.endMs(to) ?? this.ctx.now();
+  private endMs(history: History, to: number): number {
+    return history.endMs(to) ?? this.ctx.now();
   }
 
   /** The earliest time of a change that a part shows. The part before it can be a later one. */
-  private startMs({ parts }: Timeline, from: number): number {
+  private startMs({ parts }: History, from: number): number {
     const nowMs = this.ctx.now();
     return Math.min(parts[from - 1]?.timeMs ?? nowMs, parts[from]?.timeMs ?? nowMs);
   }
 
   /** @param start the first part with the file, which can have had that name since its creation */
-  private periodOf(timeline: Timeline, { from, end, isSplitOff }: Sighting, start: number,
+  private periodOf(history: History, { from, end, isSplitOff }: Sighting, start: number,
     crtimeNs: bigint): [firstMs: number, lastMs: number] {
     const isFirst = from === start && isSplitOff !== true;
-    const firstMs = isFirst ? msOf(crtimeNs) : this.startMs(timeline, from);
-    return [firstMs, this.endMs(timeline, end)];
+    const firstMs = isFirst ? msOf(crtimeNs) : this.startMs(history, from);
+    return [firstMs, this.endMs(history, end)];
   }
 
-  private async addDirectory(timeline: Timeline, dir: readonly Sighting[], crtimeNs: bigint):
+  private async addDirectory(history: History, dir: readonly Sighting[], crtimeNs: bigint):
   Promise<void> {
     if (!lastNamesOf(dir).some(({ path }) => this.includes(path))) return;
     const start = startOf(dir);
     for (const each of dir.filter(({ path }) => !this.includes(path))) {
       await this.formerDirs.note(`part ${each.path}`, each.from, each.end - 1);
       await this.formerDirs.note(`time ${each.path}`,
-        ...this.periodOf(timeline, each, start, crtimeNs));
+        ...this.periodOf(history, each, start, crtimeNs));
     }
   }
 
@@ -303,10 +303,10 @@ export class PurgeHistory implements AsyncDisposable {
     return false;
   }
 
-  private async addFiles(timeline: Timeline, { files, uncertain }: Identities, crtimeNs: bigint):
+  private async addFiles(history: History, { files, uncertain }: Identities, crtimeNs: bigint):
   Promise<void> {
     const verdicts = new Map<Sighting[], Verdict>();
-    for (const file of files) verdicts.set(file, await this.verdictOf(timeline, file, crtimeNs));
+    for (const file of files) verdicts.set(file, await this.verdictOf(history, file, crtimeNs));
 
     for (const { earlier, later } of uncertain.toReversed()) {
       const successors = later.flatMap((file) => verdicts.get(file) ?? []);
@@ -323,7 +323,7 @@ export class PurgeHistory implements AsyncDisposable {
 
     for (const [file, verdict] of verdicts) {
       await this.addClaims(file, verdict);
-      if (verdict.fate === 'purged') await this.addAliases(timeline, file, crtimeNs);
+      if (verdict.fate === 'purged') await this.addAliases(history, file, crtimeNs);
 
       const hasVanished = verdict.fate === 'other' && !verdict.exists &&
         endOf(file) === this.gonePart && file.some(({ segments }) => segments.length > 0);
@@ -331,12 +331,12 @@ export class PurgeHistory implements AsyncDisposable {
     }
   }
 
-  private async verdictOf(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  private async verdictOf(history: History, file: readonly Sighting[], crtimeNs: bigint):
   Promise<Verdict> {
     const last = lastNamesOf(file);
     const wasInside = file.some(({ path }) => this.includes(path));
-    const present = wasInside ? await this.presentName(timeline, last, crtimeNs) : null;
-    const exists = wasInside ? present !== null : endOf(file) === timeline.parts.length;
+    const present = wasInside ? await this.presentName(history, last, crtimeNs) : null;
+    const exists = wasInside ? present !== null : endOf(file) === history.parts.length;
 
     let fate: Fate = wasInside ? 'moved' : 'other';
     for (const { path, end } of last) {
@@ -365,12 +365,12 @@ export class PurgeHistory implements AsyncDisposable {
     }
   }
 
-  private async addAliases(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  private async addAliases(history: History, file: readonly Sighting[], crtimeNs: bigint):
   Promise<void> {
     const start = startOf(file);
     for (const sighting of file) {
       const { branch, ino, path } = sighting;
-      const [firstMs, lastMs] = this.periodOf(timeline, sighting, start, crtimeNs);
+      const [firstMs, lastMs] = this.periodOf(history, sighting, start, crtimeNs);
       const numberedMs = Math.max(firstMs, this.volumeSinceMs.get(branch) ?? 0);
       await this.aliases.note(`inode ${ino}`, numberedMs, lastMs);
       if (sighting.from === start && firstMs < numberedMs) {
@@ -386,7 +386,7 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   /** The end of a branch is no deletion, and the catalogue may not have a rename yet. */
-  private async presentName({ parts }: Timeline, last: readonly Sighting[], crtimeNs: bigint):
+  private async presentName({ parts }: History, last: readonly Sighting[], crtimeNs: bigint):
   Promise<string | null> {
     const { volume } = this.ctx;
     for (const { ino, path, end } of last.filter(({ isOpenEnded }) => isOpenEnded)) {

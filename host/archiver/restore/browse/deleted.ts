@@ -12,8 +12,8 @@ import { joinSorted } from '../../../util/join.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
 import type { Entry, Snapshot } from '../../catalogue/snapshot.js';
-import { PathHistory } from '../../catalogue/timeline.js';
-import type { Timeline } from '../../catalogue/timeline.js';
+import { PathHistory } from '../../catalogue/history.js';
+import type { History } from '../../catalogue/history.js';
 import { Directory, unless } from '../directory.js';
 import type { RestoreOptions } from '../restore.js';
 import type { Path } from '../selection.js';
@@ -52,12 +52,12 @@ interface Node {
 const ABSENT = ['ENOENT', 'ENOTDIR', 'ELOOP'] as const;
 
 export class DeletedPaths {
-  constructor(private readonly timeline: Timeline, private readonly snapshot: Snapshot,
+  constructor(private readonly catalogue: History, private readonly snapshot: Snapshot,
     private readonly mount: RestoreOptions['mount'], private readonly scope: Scope) {}
 
   /** Null if no part has the path, if it is denied, or a directory that cannot be listed. */
   async below(path: Path): Promise<AsyncIterable<Found> | null> {
-    const whole = await this.timeline.lookup(path);
+    const whole = await this.catalogue.lookup(path);
     const history = whole && this.withoutUnfinished(whole);
     if (history === null || !await this.isVisible(history, path, path.length)) return null;
     if (!await this.wasEverListable(history, path)) return null;
@@ -84,7 +84,7 @@ export class DeletedPaths {
     const { access } = this.scope;
     if (access === undefined || history.last.directory === 0) return true;
     for (const { to } of history.spans.filter(({ directory }) => directory !== 0).reverse()) {
-      const { position } = this.timeline.parts[to - 1] as ListedPart;
+      const { position } = this.catalogue.parts[to - 1] as ListedPart;
       if (await access.allows('list', history.entryAt(to - 1).inode, path, position)) return true;
     }
     return false;
@@ -113,7 +113,7 @@ export class DeletedPaths {
       : await unless(parent.openDirectory(history.name), ...ABSENT);
     const dir = isRoot ? ROOT_INO : newest?.inode.ino;
     const lists =
-      [this.timeline.children(history), dir === undefined ? null : this.snapshot.children(dir)];
+      [this.catalogue.children(history), dir === undefined ? null : this.snapshot.children(dir)];
     const joined = joinSorted<PathHistory | Entry>(lists, ({ name }) => name.toString('latin1'));
     for await (const [[child] = [], [entry = null] = []] of joined) {
       if (!(child instanceof PathHistory)) continue;
@@ -137,7 +137,7 @@ export class DeletedPaths {
   private async isVisible(history: PathHistory, path: Path, given: number): Promise<boolean> {
     const { access } = this.scope;
     if (access === undefined) return true;
-    const { position } = this.timeline.parts[history.last.to - 1] as ListedPart;
+    const { position } = this.catalogue.parts[history.last.to - 1] as ListedPart;
     for (const [i, { inode }] of (history.parent?.entriesAt(history.last.to - 1) ?? []).entries()) {
       const permission = i < given ? 'search' : 'list';
       if (!await access.allows(permission, inode, path.slice(0, i), position)) return false;
@@ -147,14 +147,14 @@ export class DeletedPaths {
 
   private async describe(node: Node): Promise<Found | null> {
     const { path, history, history: { last: { to, ending } }, newest } = node;
-    const { parts } = this.timeline;
+    const { parts } = this.catalogue;
     const entry = newest ?? history.entryAt(to - 1);
     const dir = history.parent?.entryAt(to - 1).inode.ino ?? ROOT_INO;
     const how = newest === null ? ending : await this.endingInVolume(newest, dir);
     if (how === 'carried' && node.isInMoved) return null;
     const isMoved = node.isInMoved = how === 'moved' || how === 'carried';
     const part = newest === null ? parts[to - 1] as ListedPart : this.snapshot.chain.head;
-    const noticedMs = newest === null ? this.timeline.endMs(to) : null;
+    const noticedMs = newest === null ? this.catalogue.endMs(to) : null;
     return { path, entry: { dir, ...entry }, part,
       removal: { isMoved, lastSeenMs: part.timeMs, noticedMs } };
   }

@@ -246,7 +246,7 @@ export class PathHistory {
   }
 }
 
-export class Timeline implements AsyncDisposable {
+export class History implements AsyncDisposable {
   /** Those that could be read. */
   readonly parts: ListedPart[] = [];
   /** Whether every listed part and each of its lines was readable. */
@@ -274,17 +274,17 @@ export class Timeline implements AsyncDisposable {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
-  static async load(lineage: Lineage, scratch: Scratch, o: LoadOptions): Promise<Timeline> {
-    const timeline = new Timeline(lineage.parts, scratch, o);
+  static async load(lineage: Lineage, scratch: Scratch, o: LoadOptions): Promise<History> {
+    const history = new History(lineage.parts, scratch, o);
     await using byInode = new Sorter(scratch);
-    await timeline.spans.filledBy(async () => {
-      await timeline.readParts(lineage, byInode);
-      timeline.findReaches();
-      await timeline.findSpans(byInode);
+    await history.spans.filledBy(async () => {
+      await history.readParts(lineage, byInode);
+      history.findReaches();
+      await history.findSpans(byInode);
       await byInode.close();
-      await timeline.findRoot();
+      await history.findRoot();
     });
-    return timeline;
+    return history;
   }
 
   /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
@@ -350,14 +350,14 @@ export class Timeline implements AsyncDisposable {
   Promise<Map<Path, LastState>> {
     const states = new Map<Path, LastState>();
     for (const path of paths) {
-      const history = await this.lookup(path);
-      const spans = history?.spansWithout(isIgnored) ?? [];
+      const past = await this.lookup(path);
+      const spans = past?.spansWithout(isIgnored) ?? [];
       const last = spans.at(-1);
-      if (history === null || last === undefined) continue;
+      if (past === null || last === undefined) continue;
 
-      const crtimeOf = ({ to }: Span): bigint => history.entryAt(to - 1).inode.crtime;
+      const crtimeOf = ({ to }: Span): bigint => past.entryAt(to - 1).inode.crtime;
       const stateOf = ({ to }: Span): LastState => {
-        const [root, ...entries] = history.entriesAt(to - 1);
+        const [root, ...entries] = past.entriesAt(to - 1);
         return { part: this.parts[to - 1] as ListedPart, root: root?.inode ?? null, entries };
       };
       const earlier = last.directory === 0 ? last : await this.lastPopulated(spans) ?? last;
