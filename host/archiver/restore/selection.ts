@@ -114,6 +114,17 @@ interface RemovedState extends TreeState {
   removal: RemovedTree;
 }
 
+/** Whether the volume lacks a directory that the newest part still has. */
+type IsDeleted = (path: Path, ino: number) => Promise<boolean>;
+
+interface Findings {
+  states: Map<Path, FoundState>;
+  /** The paths that are not restored from the newest snapshot. */
+  missing: Set<Path>;
+  /** Those of them that have an unfinished restore there. */
+  unfinished: Set<Path>;
+}
+
 export class Selection implements AsyncDisposable {
   /** The paths that cannot be restored. */
   readonly failures = new Map<Path, Problem>();
@@ -165,70 +176,31 @@ export class Selection implements AsyncDisposable {
     this.trees.clear();
   }
 
-  /** @param isDeleted whether the volume lacks a directory that the newest part still has */
-  async select(paths: readonly Path[], isDeleted: (path: Path, ino: number) => Promise<boolean>):
-  Promise<void> {
-    const { recovery, newest, newest: { chain: { head } } } = this;
-    const [{ root }, uid] = [newest, recovery.access?.user.uid];
-    const missing = new Set<Path>();
-    const unfinished = new Set<Path>();
-    const states = new Map<Path, FoundState>();
-    for (const path of paths) {
-      const along = await this.entriesAlong(path);
-      const entries =
-        along !== null && await this.isAllowed({ part: head, root, entries: along }) ? along : null;
-      const inode = entries?.at(-1)?.inode;
-      const isNewestDirectory =
-        recovery.atMs === undefined && inode !== undefined && typeOf(inode) === 'directory';
-      const isRemoved = isNewestDirectory && await isDeleted(path, inode.ino);
-      if (isNewestDirectory && !isRemoved) {
-        if (looksUnfinished(inode)) unfinished.add(path);
-        else this.omitsDeleted = true;
-      }
-      if (entries === null || isRemoved || unfinished.has(path)) missing.add(path);
-      if (entries !== null) states.set(path, { part: head, root, entries });
-    }
-    if (recovery.atMs === undefined && missing.size > 0) {
-      const found = await this.lastStates([...missing]);
-      for (const [path, state] of found) {
-        if (unfinished.has(path) && state.part.id === head.id) {
-          // It has replaced no directory, so it is an ordinary one.
-          missing.delete(path);
-          this.omitsDeleted = true;
-        } else if (await this.isAllowed(state)) {
-          states.set(path, { ...state, ...await this.preferPopulated(state) });
-        }
-      }
-    }
-    let { latest } = this;
+  async select(paths: readonly Path[], isDeleted: IsDeleted): Promise<void> {
+    const { newest } = this;
+    const found = await this.findInNewest(paths, isDeleted);
+    if (this.recovery.atMs === undefined && found.missing.size > 0) await this.findEarlier(found);
+
     for (const path of paths.toSorted((a, b) => a.length - b.length)) {
-      const state = states.get(path);
+      const state = found.states.get(path);
       if (state === undefined) {
-        this.failures.set(path, new Problem('not_found', `not in ${catalogueText(newest)}${
-          uid === undefined ? '' : ', or you may not read it'}; `
-          + 'check the path, or choose another time with --at'));
+        this.failures.set(path, this.notFound());
         continue;
       }
+
       await this.onSelected?.(path, state);
       try {
-        const { part, entries } = state;
-        const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
-        if (hasEntries && path.length > 0 && !missing.has(path)) {
-          this.trees.set(path, { ...state, tree: newest });
-        }
-        if (!missing.has(path)) await this.add(path, entries, head, newest);
-        else if (hasEntries) await this.addRemoved(path, state);
-        else await this.add(path, entries, part, null);
-        if (part.position > (latest?.position ?? 0)) latest = part;
+        await this.addState(path, state, found.missing.has(path));
       } catch (e) {
         const isOnly = paths.length === 1 && !this.isBatched;
         if (isOnly || asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
         this.failures.set(path, new Problem('failed', asScoutfsError(e).message));
       }
     }
-    this.latest = latest = missing.size < paths.length ? head : latest;
-    if (latest === null) return;
-    this.chain = this.views.get(latest)?.chain ?? { ...newest.chain, head: latest };
+
+    if (found.missing.size < paths.length) this.latest = newest.chain.head;
+    if (this.latest === null) return;
+    this.chain = this.views.get(this.latest)?.chain ?? { ...newest.chain, head: this.latest };
   }
 
   /** Adds what users' restores have omitted from the named directories. Call it after `select`. */
@@ -318,6 +290,56 @@ export class Selection implements AsyncDisposable {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.links[Symbol.asyncDispose]();
     await this.history?.[Symbol.asyncDispose]();
+  }
+
+  private async findInNewest(paths: readonly Path[], isDeleted: IsDeleted): Promise<Findings> {
+    const states = await this.statesOf(paths, false);
+    const missing = new Set(paths.filter((path) => !states.has(path)));
+    const unfinished = new Set<Path>();
+
+    for (const [path, state] of this.recovery.atMs === undefined ? states : []) {
+      const inode = lastInode(state);
+      if (inode === undefined || typeOf(inode) !== 'directory') continue;
+
+      if (await isDeleted(path, inode.ino)) missing.add(path);
+      else if (looksUnfinished(inode)) unfinished.add(path);
+      else this.omitsDeleted = true;
+    }
+    return { states, missing: new Set([...missing, ...unfinished]), unfinished };
+  }
+
+  private async findEarlier({ states, missing, unfinished }: Findings): Promise<void> {
+    for (const [path, state] of await this.lastStates([...missing])) {
+      if (unfinished.has(path) && state.part.id === this.newest.chain.head.id) {
+        // It has replaced no directory, so it is an ordinary one.
+        missing.delete(path);
+        this.omitsDeleted = true;
+      } else if (await this.isAllowed(state)) {
+        states.set(path, { ...state, ...await this.preferPopulated(state) });
+      }
+    }
+  }
+
+  private notFound(): Problem {
+    const orDenied = this.recovery.access === undefined ? '' : ', or you may not read it';
+    return new Problem('not_found', `not in ${catalogueText(this.newest)}${orDenied}; `
+      + 'check the path, or choose another time with --at');
+  }
+
+  private async addState(path: Path, state: FoundState, isMissing: boolean): Promise<void> {
+    const { newest } = this;
+    const { part, entries } = state;
+    const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
+    if (!isMissing) {
+      if (hasEntries && path.length > 0) this.trees.set(path, { ...state, tree: newest });
+      await this.add(path, entries, newest.chain.head, newest);
+    } else if (hasEntries) {
+      await this.addRemoved(path, state);
+    } else {
+      await this.add(path, entries, part, null);
+    }
+
+    if (part.position > (this.latest?.position ?? 0)) this.latest = part;
   }
 
   /** A replaced directory that had a symlink on the path lacks the literal path itself. */
