@@ -66,9 +66,9 @@ void t.test("editing 'keep' visits no inode, and loses no rename", async (t) => 
   // The copy cursor passes the renamed directory before the task `moves` has seen it.
   s.mount.rename('tmp', 'kept');
   await s.with(async (ctx) => {
-    const { copy, timeline } = new Workers(ctx, await Roster.create(ctx), false);
+    const { copy, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
     await ctx.state.settle(ctx.clock);
-    await timeline.tick();
+    await seqTimes.tick();
     await copy.run(ALL_SHARES);
   });
   await s.setPolicy(`${EXEMPT}keep: 500d\n`);
@@ -129,8 +129,8 @@ void t.test('files that have not rested delay a copy step by one batch only', as
   const calls = countCalls(volume, lastOf(NAMES.map((name) => s.mount.find(name))));
   await using ctx = await Context.open({ ...s.effects(volume), tuning: { batchFiles: 20 } },
     { mode: 'agent' });
-  const { copy, timeline } = new Workers(ctx, await Roster.create(ctx), false);
-  await timeline.tick();
+  const { copy, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
+  await seqTimes.tick();
   t.strictSame([await s.clock.until(copy.run(ALL_SHARES)), calls.described], [true, 0]);
   while (await s.clock.until(copy.run(ALL_SHARES)));
   t.equal(calls.described, 1);

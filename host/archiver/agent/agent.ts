@@ -84,11 +84,11 @@ async function keepAlive(stop: Stop, { clock }: Context, delayMs: number): Promi
 
 /** Takes a share of the work. @returns true on a read-only mount, which can only fail waiters */
 async function join(w: Workers): Promise<boolean> {
-  const { ctx, moves, noStage, roster, timeline } = w;
-  await timeline.tick();
+  const { ctx, moves, noStage, roster, seqTimes } = w;
+  await seqTimes.tick();
   try {
     await roster.beat(ctx, w.activity);
-    await timeline.load();
+    await seqTimes.load();
     await moves.start();
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
@@ -117,7 +117,7 @@ async function awaitStandby({ ctx, pressure, roster }: Workers): Promise<void> {
 
 /** Returns when the context stops. @throws when the mount is gone */
 async function runLoops(w: Workers, { onStart }: AgentOptions): Promise<void> {
-  const { ctx, timeline } = w;
+  const { ctx, seqTimes } = w;
   const isReadOnly = await join(w);
   onStart?.(w);
   const names = TASK_NAMES.filter((name) =>
@@ -135,8 +135,8 @@ async function runLoops(w: Workers, { onStart }: AgentOptions): Promise<void> {
   // A call can be blocked on an offline file, until the next context or agent stages it.
   await withTimeout(ctx.clock, POLLS.stop * ctx.tuning.pollMs, ended);
   // It also reports a mount that is gone.
-  await timeline.tick();
-  if (!isReadOnly) await timeline.save().catch(() => undefined);
+  await seqTimes.tick();
+  if (!isReadOnly) await seqTimes.save().catch(() => undefined);
   await w.pressure.leave().catch(() => undefined);
 }
 

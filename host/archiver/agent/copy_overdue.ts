@@ -31,7 +31,7 @@ import { InodeBatch } from '../volume/inode_batch.js';
 import { OpenFiles } from '../volume/open_files.js';
 import type { Position } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
-import type { Timeline } from './seq_times.js';
+import type { SeqTimes } from './seq_times.js';
 
 /** A copy starts late by at most this fraction of `max_delay`. */
 const REVIEW_SHARE = 1 / 16;
@@ -57,7 +57,7 @@ export class OverdueCopies {
   private nextReviewMs = -Infinity;
   private nextRecentMs = -Infinity;
 
-  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+  constructor(private readonly ctx: Context, private readonly seqTimes: SeqTimes,
     private readonly pressure: Pressure) {
     this.queue = new CopyQueue(ctx, undefined, this.onEnd);
   }
@@ -108,7 +108,7 @@ export class OverdueCopies {
    * @returns whether more are left
    */
   private async scan(shares: readonly number[], cursor: Cursor): Promise<boolean> {
-    const { ctx, ctx: { clock, state, tuning, volume }, timeline: { committedSeq } } = this;
+    const { ctx, ctx: { clock, state, tuning, volume }, seqTimes: { committedSeq } } = this;
     const [nowMs, to] = [ctx.now(), endOf(committedSeq)];
     const from = later(earliest(shares.map((share) => cursor.positionOf(share))),
       this.scanned.shares === shares.join() ? this.scanned.to : START);
@@ -233,10 +233,10 @@ export class OverdueCopies {
   }
 
   private isRested({ stat, posix, placement }: FileView): boolean {
-    const { ctx, timeline } = this;
+    const { ctx, seqTimes } = this;
     const { afterMs } = delaysOf(ctx.policy, placement);
-    return stat.metaSeq <= timeline.seqOlderThan(afterMs) ||
-      (stat.metaSeq <= timeline.committedSeq &&
+    return stat.metaSeq <= seqTimes.seqOlderThan(afterMs) ||
+      (stat.metaSeq <= seqTimes.committedSeq &&
         isOlder(Number(posix.ctimeNs / 1_000_000n), ctx.now(), afterMs));
   }
 
@@ -251,7 +251,7 @@ export class OverdueCopies {
     const { afterMs } = delaysOf(ctx.policy, view.placement);
     // Only its attributes keep changing, or it was written just once.
     const isDataAtRest = version <= (view.records[0]?.version ?? 0n) ||
-      (!isInterrupted && stat.dataSeq <= this.timeline.seqOlderThan(afterMs));
+      (!isInterrupted && stat.dataSeq <= this.seqTimes.seqOlderThan(afterMs));
     if (this.isRested(view) && (isDataAtRest || !isInterrupted)) return [];
     const c = { ...candidateOf(view), sinceMs };
     // Generation 0 is left to a consistent copy of that version, which may be under way.

@@ -61,9 +61,9 @@ class Run {
 
 /** Waits until all mounts have committed, so that the next task walks all earlier changes. */
 async function settle(run: Run): Promise<void> {
-  const { ctx, timeline } = run.w;
+  const { ctx, seqTimes } = run.w;
   await ctx.state.settle(ctx.clock);
-  await timeline.tick();
+  await seqTimes.tick();
   run.hasMoved = false;
 }
 
@@ -99,7 +99,7 @@ const ORDER: readonly Step[] = [
   (run) => run.attempt('rescan', async () => {
     run.hasNewPolicy = await run.w.copy.rescans.isPendingForPolicy();
   }),
-  ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
+  ({ w }) => w.seqTimes.load(), 'reads', settle, 'quota', 'limits',
   when(({ w }) => w.ctx.policy.targets.length > 0,
     when((run) => run.hasMoved, settleFor('quota')),
     'clock', 'lease', 'ledgers', 'pins',
@@ -120,7 +120,7 @@ const ORDER: readonly Step[] = [
     when(({ w }) => w.release.lagging.size > 0, settleFor('release'),
       (run) => run.attempt('release', () => run.w.catchUpCatalogue()),
       ({ w }) => w.release.rewind(), 'release'),
-    ({ w }) => w.timeline.save(),
+    ({ w }) => w.seqTimes.save(),
     'base', 'expiry', 'locks',
     when((run) => run.unfinished.has('online'), 'online'),
     'index',

@@ -32,7 +32,7 @@ import {
 } from './pressure_decision.js';
 import { ReleasableSpace } from './pressure_outlook.js';
 import { PressureProgress } from './pressure_progress.js';
-import type { Timeline } from './seq_times.js';
+import type { SeqTimes } from './seq_times.js';
 
 /** In units of `tuning.heartbeatMs`. A stopped agent leaves one interval for its restart. */
 const VALID_BEATS = 3;
@@ -92,10 +92,10 @@ export class Pressure {
   private refusedMs = -Infinity;
   private wakeup: Stop;
 
-  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+  constructor(private readonly ctx: Context, private readonly seqTimes: SeqTimes,
     private readonly stager: StageService) {
     this.leases = new Leases(ctx.clock, demandOf);
-    this.progress = new PressureProgress(ctx, timeline, stager);
+    this.progress = new PressureProgress(ctx, seqTimes, stager);
     this.releasable = new ReleasableSpace(ctx, this);
     this.wakeup = new Stop(ctx.clock);
     ctx.stop.onStop(() => { this.wakeup.stop(); });
@@ -163,15 +163,15 @@ export class Pressure {
    * @returns how long the commit took
    */
   private async advanceFeed(): Promise<number> {
-    const { ctx: { clock, state, volume, tuning }, timeline } = this;
-    await timeline.tick();
+    const { ctx: { clock, state, volume, tuning }, seqTimes } = this;
+    await seqTimes.tick();
     const atMs = clock.monotonicMs();
-    if (timeline.committedSeq > this.feed.seq) this.feed = { seq: timeline.committedSeq, atMs };
+    if (seqTimes.committedSeq > this.feed.seq) this.feed = { seq: seqTimes.committedSeq, atMs };
     if (atMs - this.feed.atMs < tuning.pollMs / 2) return 0;
 
     await state.agentsFile.touch();
     await volume.sync();
-    await timeline.tick();
+    await seqTimes.tick();
     return clock.monotonicMs() - atMs;
   }
 

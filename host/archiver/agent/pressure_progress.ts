@@ -9,7 +9,7 @@ import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import { Backlog } from './pressure_backlog.js';
 import type { Idleness } from './pressure_decision.js';
-import type { Timeline } from './seq_times.js';
+import type { SeqTimes } from './seq_times.js';
 
 /** Reading for a copy stops counting as progress once this many polls have seen target errors. */
 const FAILURES_MAX = 3;
@@ -30,7 +30,7 @@ export class PressureProgress {
   private failures = 0;
   private failingMs = 0;
 
-  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+  constructor(private readonly ctx: Context, private readonly seqTimes: SeqTimes,
     private readonly stager: StageService) {
     this.backlog = new Backlog(ctx);
   }
@@ -86,6 +86,6 @@ export class PressureProgress {
     this.atMs = ctx.clock.monotonicMs();
     this.hashedBytes = hashedBytes;
     this.failingMs = 0;
-    this.backlog.endSeq = this.timeline.committedSeq;
+    this.backlog.endSeq = this.seqTimes.committedSeq;
   }
 }

@@ -40,7 +40,7 @@ import { BARREN_SHARE, GapSearch, NewestFiles, candidateBytes, unsavedCursor }
   from './release_search.js';
 import type { UnreadFiles } from './release_unread.js';
 import type { Roster } from './roster.js';
-import type { Timeline } from './seq_times.js';
+import type { SeqTimes } from './seq_times.js';
 
 /** Ownership and policy are checked again after this many files. */
 const BATCH_FILES = 1000;
@@ -77,7 +77,7 @@ export class ReleasePass {
   private isDraining = false;
   private measuredSeq = -1n;
 
-  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+  constructor(private readonly ctx: Context, private readonly seqTimes: SeqTimes,
     private readonly stager: StageService, private readonly roster: Roster,
     private readonly pressure: Pressure, private readonly jobs: ReleaseJobs,
     private readonly unread: UnreadFiles) {
@@ -115,12 +115,12 @@ export class ReleasePass {
   }
 
   private async releaseBatch(): Promise<boolean> {
-    const { ctx, cursor, timeline } = this;
+    const { ctx, cursor, seqTimes } = this;
     const { idleMs, stayMs } = ctx.policy.release;
     if (await cursor.assign(this.roster.shares)) this.newest = null;
     const excessBytes = await this.excessBytes();
-    const idleSeq = idleMs === null ? 0n : timeline.seqOlderThan(idleMs);
-    const staySeq = excessBytes > 0 ? timeline.seqOlderThan(this.pressure.restMs(stayMs)) : 0n;
+    const idleSeq = idleMs === null ? 0n : seqTimes.seqOlderThan(idleMs);
+    const staySeq = excessBytes > 0 ? seqTimes.seqOlderThan(this.pressure.restMs(stayMs)) : 0n;
     const lastSeq = idleSeq > staySeq ? idleSeq : staySeq;
     this.needsCatalogue = null;
     this.isShortOfSpace = excessBytes > 0;
@@ -254,7 +254,7 @@ export class ReleasePass {
   /** What has to be freed now. */
   private async excessBytes(): Promise<number> {
     const wantedBytes = Math.max(this.stager.wantedBytes, this.roster.wantedBytes);
-    const { committedSeq } = this.timeline;
+    const { committedSeq } = this.seqTimes;
     if (this.pressure.isOn) {
       this.measuredSeq = -1n;
       return Math.max(0, this.pressure.goalBytes - (await this.ctx.volume.space()).freeBytes);

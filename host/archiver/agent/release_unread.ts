@@ -14,12 +14,12 @@ import type { Backlog } from './request_room.js';
 import { SAME_REQUEST_MS, claimantOf, isProtected, isSameRequest, merged } from './request_room.js';
 import type { Requests } from './requests.js';
 import type { Roster } from './roster.js';
-import type { Timeline } from './seq_times.js';
+import type { SeqTimes } from './seq_times.js';
 
 export class UnreadFiles {
   private backlogs: readonly Backlog[] | null = null;
 
-  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+  constructor(private readonly ctx: Context, private readonly seqTimes: SeqTimes,
     private readonly roster: Roster, private readonly requests: Requests) {}
 
   /** The free space that a request waits for. */
@@ -64,7 +64,7 @@ export class UnreadFiles {
   surplusSeq(): bigint | null {
     const oldest = this.waiting.at(-1);
     if (oldest === undefined) return null;
-    return this.timeline.seqOlderThan(this.ctx.now() - oldest.sinceMs + SAME_REQUEST_MS);
+    return this.seqTimes.seqOlderThan(this.ctx.now() - oldest.sinceMs + SAME_REQUEST_MS);
   }
 
   private get waiting(): Backlog[] {

@@ -12,7 +12,7 @@ const RESOLUTION = 1 / 8;
 
 type Pair = readonly [timeMs: number, seq: bigint];
 
-export class Timeline {
+export class SeqTimes {
   committedSeq = 0n;
   /** ascending in both members */
   private pairs: Pair[] = [];

@@ -27,7 +27,7 @@ import type { Step } from './remote_writes.js';
 import { callBetterHost, serveCopy, serveRelease } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
-import { Timeline } from './seq_times.js';
+import { SeqTimes } from './seq_times.js';
 import { UnreadFiles } from './release_unread.js';
 import { WaiterService } from './waiters.js';
 
@@ -37,7 +37,7 @@ const BACKLOGS_MAX = 100;
 export class Workers {
   readonly stager: StageService;
   readonly waiters: WaiterService;
-  readonly timeline: Timeline;
+  readonly seqTimes: SeqTimes;
   readonly pressure: Pressure;
   readonly requests: Requests;
   readonly board: JobBoard;
@@ -78,17 +78,17 @@ export class Workers {
       release: (request, withdrawn) =>
         serveRelease(ctx, stager, request, this.releaseStep(withdrawn)),
     });
-    this.timeline = new Timeline(ctx);
-    this.pressure = new Pressure(ctx, this.timeline, this.stager);
+    this.seqTimes = new SeqTimes(ctx);
+    this.pressure = new Pressure(ctx, this.seqTimes, this.stager);
     this.requests = new Requests(ctx, this.stager, this.pressure);
     const board = this.board = new JobBoard(ctx, roster);
-    this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests, this.pressure, board);
+    this.copy = new CopyPass(ctx, this.seqTimes, this.stager, this.requests, this.pressure, board);
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
     const jobs = new ReleaseJobs(ctx, board, this.stager, this.pressure);
-    const unread = new UnreadFiles(ctx, this.timeline, roster, this.requests);
+    const unread = new UnreadFiles(ctx, this.seqTimes, roster, this.requests);
     this.release =
-      new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure, jobs, unread);
+      new ReleasePass(ctx, this.seqTimes, this.stager, roster, this.pressure, jobs, unread);
     const copyJob: JobKinds[string] = (offer, targets) =>
       this.copy.queue.copierFor(targets, offer['small'] === true)
         .foreignJob(offer, (ino) => this.pressure.waitedFor.has(ino));

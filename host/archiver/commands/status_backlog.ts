@@ -5,7 +5,7 @@
  * Each sampled inode costs a random read, so the sample grows only until the count is precise.
  */
 import { mapAhead } from '../../util/async.js';
-import { Timeline } from '../agent/seq_times.js';
+import { SeqTimes } from '../agent/seq_times.js';
 import type { Context } from '../store/context.js';
 import type { IndexSample, Position } from '../volume/volume.js';
 import { ctimeMsOf, stateCreatedMs } from './status_catalogue.js';
@@ -33,10 +33,10 @@ export async function nextChangeMs(ctx: Context, after: Position, lastSeq: bigin
 Promise<number> {
   for await (const { seq, ino } of ctx.volume.inodes(after, lastSeq)) {
     if (ctx.state.isOwnInode(ino)) continue;
-    const timeline = new Timeline(ctx);
-    await timeline.load();
-    // Each can be too early: a read leaves the ctime as it is, and only agents add to the timeline.
-    return Math.max(await ctimeMsOf(ctx.volume, ino) ?? 0, timeline.timeBeforeMs(seq),
+    const seqTimes = new SeqTimes(ctx);
+    await seqTimes.load();
+    // Each can be too early: a read leaves the ctime as it is, and only agents add to `SeqTimes`.
+    return Math.max(await ctimeMsOf(ctx.volume, ino) ?? 0, seqTimes.timeBeforeMs(seq),
       await stateCreatedMs(ctx.volume));
   }
   return Infinity;

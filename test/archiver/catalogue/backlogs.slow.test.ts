@@ -294,7 +294,7 @@ void t.test('after init, stage requests wait for no walk of the older inodes', a
   const calls = countCalls(volume, s.paths.map((path) => s.mount.find(path)));
   await s.with(async (ctx) => {
     const w = new Workers(ctx, await Roster.create(ctx), false);
-    await w.timeline.tick();
+    await w.seqTimes.tick();
     await TASKS.flags.step(w);
   }, volume);
   t.equal(calls.described, 0);
@@ -311,7 +311,7 @@ void t.test('copying a backlog starts small, and pauses briefly for a release', 
   const w = new Workers(ctx, await Roster.create(ctx), false);
   const copy = async (): Promise<number[]> => {
     const startMs = s.clock.monotonicMs();
-    await w.timeline.tick();
+    await w.seqTimes.tick();
     await s.clock.until(TASKS.copy.step(w));
     return [s.copied(...names).length, Math.round((s.clock.monotonicMs() - startMs) / 1000)];
   };
@@ -319,7 +319,7 @@ void t.test('copying a backlog starts small, and pauses briefly for a release', 
     if (op === 'put' && phase === 'begin') await s.clock.sleep(3000);
   };
   t.strictSame(await copy(), [2, 3]);
-  await w.timeline.tick();
+  await w.seqTimes.tick();
   onPart(s.near, 'put', () => s.clock.sleep(30_000));
   const releasing = (async () => { while ((await TASKS.release.step(w)).more === true); })();
   await s.clock.advance(100);
@@ -335,7 +335,7 @@ void t.test('for a waiting writer, files to copy are also searched from the end'
   }
   await s.with(async (ctx) => {
     const w = new Workers(ctx, await Roster.create(ctx), false);
-    await w.timeline.tick();
+    await w.seqTimes.tick();
     w.pressure.state = 'writers';
     // The copy cursor needs more than 20 steps.
     for (let step = 0; step < 14; step++) await TASKS.copy.step(w);
