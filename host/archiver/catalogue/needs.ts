@@ -17,15 +17,14 @@ import type { Wanted } from './earlier.js';
 import { PartLines, decoded, findEarlier } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
-import { decodeLine, encodeLine, inoOfLine } from './line.js';
+import { inoOfLine } from './line.js';
 import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { PartStore } from './part_store.js';
 import { hasData, recordsOf } from './records.js';
-import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
-import { SpillTable, containerPrefix } from '../spill/spill_table.js';
-import type { Name, PackedName, WantedFile, WantedOptions } from './wanted.js';
-import { WantedFiles, namesOf, packName, unpackName, unreadable } from './wanted.js';
+import { Rows } from '../spill/rows.js';
+import type { Name, WantedFile, WantedOptions } from './wanted.js';
+import { WantedFiles, namesOf, unreadable } from './wanted.js';
 
 /** The container of each segment of a record, which is JSON within a JSON string. */
 const CONTAINER = /,\\"(\d{1,20})\\",\d+,\\"[0-9a-f]{64}\\"\]/g;
@@ -62,26 +61,18 @@ export class Needs implements AsyncDisposable {
   /** The numbers of the parts with a needed earlier version. */
   readonly parts = new Set<number>();
 
-  constructor(private readonly table: SpillTable, private readonly containers: Ids) {}
+  constructor(private readonly table: Rows<[container: bigint], Need>,
+    private readonly containers: Ids) {}
 
-  add({ ino, names }: WantedFile, { container, at }: Segment, line: InodeLine): Promise<void> {
-    return this.table.add(containerPrefix(container) + sortable(this.table.count) +
-      `${JSON.stringify([ino, names.map(packName), at])}\t${encodeLine(line)}`);
+  add({ ino, names }: WantedFile, segment: Segment, line: InodeLine): Promise<void> {
+    return this.table.add([segment.container], { ino: BigInt(ino), names, segment, line });
   }
 
   /** In the order in which they were found. */
   async of(id: bigint): Promise<Need[]> {
     assert(this.containers.has(id), 'the catalogue was read for this container');
     const needs: Need[] = [];
-    for await (const entry of this.table.scan(containerPrefix(id))) {
-      const [head = '', text = ''] = entry.slice(SORTABLE_DIGITS).split('\t');
-      const [ino, names, at] = JSON.parse(head) as [number, PackedName[], number];
-      const line = decodeLine(text) as InodeLine;
-      const segment = recordsOf(line).flatMap((record) => record.segments)
-        .find((each) => each.container === id && each.at === at);
-      assert(segment !== undefined, 'a need is a segment of its line');
-      needs.push({ ino: BigInt(ino), names: names.map(unpackName), segment, line });
-    }
+    for await (const need of this.table.under(id)) needs.push(need);
     return needs;
   }
 
@@ -188,7 +179,7 @@ export async function needsOf(listing: PartStore, o: NeedsOptions): Promise<Need
     o.onPart();
     return listing.read(part, onFailure);
   });
-  const table = new SpillTable(o.spill);
+  const table = new Rows<[bigint], Need>(o.spill);
   const needs = new Needs(table, o.containers);
   await using wanted = new WantedFiles(await Lineage.allTimelines(store), o);
   await table.filledBy(() => new Witness(store, o, needs, wanted).run());

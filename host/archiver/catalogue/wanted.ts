@@ -22,6 +22,7 @@ import { encodeLine } from './line.js';
 import type { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { ListedPart } from './part_store.js';
+import { Rows } from '../spill/rows.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../spill/sorter.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
@@ -35,7 +36,6 @@ const SEPARATOR = '\x01';
 
 /** With one character per byte in `path`. */
 export type Name = Link & { path: string | null };
-export type PackedName = [dir: number, name: string, path: string | null];
 
 export interface WantedFile {
   ino: number;
@@ -51,11 +51,6 @@ export interface WantedOptions {
   searchFiles: number;
   warn: (message: string) => void;
 }
-
-export const packName = ({ dir, name, path }: Name): PackedName =>
-  [dir, name.toString('latin1'), path];
-export const unpackName = ([dir, name, path]: PackedName): Name =>
-  ({ dir, name: Buffer.from(name, 'latin1'), path });
 
 export function namesOf(lines: PartLines, { links }: InodeLine): Name[] {
   return links.map((link) => ({ ...link, path: lines.pathOf(link) }));
@@ -228,15 +223,14 @@ class Excerpts implements AsyncDisposable {
 }
 
 export class WantedFiles implements AsyncDisposable {
-  private readonly table: SpillTable;
+  private readonly table: Rows<[hash: number], WantedFile>;
 
   constructor(private readonly lineage: Lineage, private readonly o: WantedOptions) {
-    this.table = new SpillTable(o.spill);
+    this.table = new Rows(o.spill);
   }
 
-  add({ ino, crtime, names, hasInconsistent }: WantedFile): Promise<void> {
-    return this.table.add(sortable(hashOf(String(ino))) +
-      JSON.stringify([ino, String(crtime), names.map(packName), hasInconsistent]));
+  add(file: WantedFile): Promise<void> {
+    return this.table.add([hashOf(String(file.ino))], file);
   }
 
   /** The files, with the parts to search. It can omit files without any match. @throws EAGAIN */
@@ -244,15 +238,15 @@ export class WantedFiles implements AsyncDisposable {
     const { lineage, o, table: { count } } = this;
     let files: WantedFile[] = [];
     if (count <= o.searchFiles) {
-      for await (const file of this.files()) files.push(file);
+      for await (const file of this.table.under()) files.push(file);
       yield [files, lineage];
       return;
     }
     await using excerpts = new Excerpts(lineage, count, o);
-    for await (const { ino, names } of this.files()) await excerpts.want(ino, names);
+    for await (const { ino, names } of this.table.under()) await excerpts.want(ino, names);
     await excerpts.read();
     let batch = '';
-    for await (const file of this.files()) {
+    for await (const file of this.table.under()) {
       if (excerpts.batchOf(file.ino) !== batch) {
         if (files.length > 0) yield [files, excerpts.lineageFor(batch)];
         [batch, files] = [excerpts.batchOf(file.ino), []];
@@ -264,13 +258,5 @@ export class WantedFiles implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.table[Symbol.asyncDispose]();
-  }
-
-  private async *files(): AsyncGenerator<WantedFile, void, undefined> {
-    for await (const line of this.table.scan('')) {
-      const [ino, crtime, names, hasInconsistent] =
-        JSON.parse(line.slice(DIGITS)) as [number, string, PackedName[], boolean];
-      yield { ino, crtime: BigInt(crtime), names: names.map(unpackName), hasInconsistent };
-    }
   }
 }

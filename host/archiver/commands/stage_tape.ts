@@ -6,8 +6,7 @@
  * does all others, which reads only what is still offline.
  */
 import { Gate } from '../../util/async.js';
-import { sortable } from '../spill/sorter.js';
-import { SpillTable } from '../spill/spill_table.js';
+import { Rows } from '../spill/rows.js';
 import type { StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
@@ -39,7 +38,7 @@ interface Job {
 
 export class TapeStage<F extends File> implements AsyncDisposable {
   private order: TapeOrder;
-  private readonly files: SpillTable;
+  private readonly files: Rows<[], F>;
   private readonly tapeCopyOf: TapeCopies;
   private readonly room: StageRoom;
   private readonly turns = new Gate(1);
@@ -51,7 +50,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
   constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly job: Job) {
     this.order = new TapeOrder(ctx, ctx.spill);
-    this.files = new SpillTable(ctx.spill);
+    this.files = new Rows(ctx.spill);
     this.tapeCopyOf = stager.fetcher.tapeCopies();
     this.room = new StageRoom(ctx, stager, job.inos);
   }
@@ -72,8 +71,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
         continue;
       }
       this.leftBytes += file.offlineBytes;
-      await this.files.add(sortable(this.files.count) + JSON.stringify(
-        { ...file, path: file.path.toString('latin1'), ino: String(file.ino), segments: [] }));
+      await this.files.add([], { ...file, segments: [] });
     }
     return others;
   }
@@ -88,10 +86,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
       if (this.hasPostponed()) await ctx.stop.sleep(POLLS.keeper * ctx.tuning.pollMs);
       ctx.stop.check();
     }
-    for await (const line of this.files.drain()) {
-      const file = JSON.parse(line.slice(line.indexOf('{'))) as { path: string; ino: string };
-      yield { ...file, path: Buffer.from(file.path, 'latin1'), ino: BigInt(file.ino) } as F;
-    }
+    yield* this.files.drain();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

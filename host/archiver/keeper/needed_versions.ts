@@ -9,7 +9,6 @@
  * Invariant: a listed part that may be intact and cannot be read is an error. Repairs continue
  * without the parts that only an unreachable target has, or that keep failing; `forget` does not.
  */
-import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { Gate } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
@@ -18,8 +17,7 @@ import { PartLines, decoded } from '../catalogue/earlier.js';
 import { Lineage } from '../catalogue/lineage.js';
 import { recordsOf } from '../catalogue/records.js';
 import { replay } from '../catalogue/replay.js';
-import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
-import { SpillTable, containerPrefix } from '../spill/spill_table.js';
+import { Rows } from '../spill/rows.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, ledgerIds } from '../state/ledger.js';
 import { markedContainers } from '../state/members.js';
@@ -43,6 +41,8 @@ export interface Version {
   /** With one character per byte; null if it had no valid one. */
   path: string | null;
 }
+
+type VersionRows = Rows<[container: bigint], Version>;
 
 /** How long a reading of the catalogue is used, so that readings take a tenth of a long pass. */
 export function validityMs({ tuning }: Context, tookMs: number): number {
@@ -90,11 +90,10 @@ async function* retainedVersions(ctx: Context, { store, parts }: RetainedParts,
 
 /** Reads the catalogue once for the versions in these containers. @throws EAGAIN */
 export function readVersions(ctx: Context, retained: RetainedParts, ids: U64Set):
-Promise<SpillTable> {
-  return new SpillTable(ctx.spill).filledBy(async (table) => {
+Promise<VersionRows> {
+  return new Rows<[bigint], Version>(ctx.spill).filledBy(async (table) => {
     for await (const version of retainedVersions(ctx, retained, (id) => ids.has(id))) {
-      await table.add(containerPrefix(version.segment.container) + sortable(table.count) +
-        encodeJson(version).toString());
+      await table.add([version.segment.container], version);
     }
   });
 }
@@ -111,15 +110,10 @@ AsyncGenerator<bigint, void, undefined> {
 }
 
 /** Each member by its newest line. @param table from `readVersions` */
-export async function versionsIn(table: SpillTable, id: bigint): Promise<Version[]> {
+export async function versionsIn(table: VersionRows, id: bigint): Promise<Version[]> {
   const versions = new Map<number, Version>();
-  for await (const line of table.scan(containerPrefix(id))) {
-    const { segment, targets, path, ino, crtimeNs, dataVersion } =
-      JSON.parse(line.slice(SORTABLE_DIGITS)) as Pick<Version, 'segment' | 'targets' | 'path'> &
-      Record<'ino' | 'crtimeNs' | 'dataVersion', string>;
-    if (versions.has(segment.at)) continue;
-    versions.set(segment.at, { segment: { ...segment, container: id }, targets, path,
-      ino: BigInt(ino), crtimeNs: BigInt(crtimeNs), dataVersion: BigInt(dataVersion) });
+  for await (const version of table.under(id)) {
+    if (!versions.has(version.segment.at)) versions.set(version.segment.at, version);
   }
   return [...versions.values()];
 }
@@ -157,7 +151,7 @@ Promise<{ requests: number; isComplete: boolean }> {
 
 /** Lets one reading of the catalogue serve many containers that wait for the healer. */
 export class HistoryCache {
-  private last: { ids: U64Set; forgotten: Uint8Array; table: SpillTable } | null = null;
+  private last: { ids: U64Set; forgotten: Uint8Array; table: VersionRows } | null = null;
   private failure: { error: unknown } | null = null;
   /** When `last` or `failure` expires. */
   private untilMs = 0;
@@ -211,7 +205,7 @@ export class HistoryCache {
     return ids;
   }
 
-  private async read(ids: U64Set): Promise<SpillTable> {
+  private async read(ids: U64Set): Promise<VersionRows> {
     const { ctx, ctx: { clock, tuning } } = this;
     await this.drop();
     const startMs = clock.monotonicMs();

@@ -16,12 +16,12 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
-import { SpillTable, containerPrefix } from '../spill/spill_table.js';
+import { Rows } from '../spill/rows.js';
 import { validityMs } from '../keeper/needed_versions.js';
 import { endPass, reportPass } from '../passes.js';
 import type { Ledger } from '../state/ledger.js';
 import { ledgerPath, readLedgerOf } from '../state/ledger.js';
-import { ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
+import { dirNrOf, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
@@ -83,6 +83,8 @@ function questionsOf(verdicts: readonly Verdict[]): Question[] {
   return verdicts.filter((verdict) => verdict.action === 'ask');
 }
 
+type Postponed = Container & { mayDelete: boolean };
+
 class Sweep {
   /** Work that could not be done. */
   failures = 0;
@@ -94,7 +96,8 @@ class Sweep {
 
   /** @param postponed receives the containers of `asking`, with their totals */
   constructor(private readonly ctx: Context, private readonly gatherer: Gatherer,
-    private readonly postponed: SpillTable, private readonly o: SweepOptions) {}
+    private readonly postponed: Rows<[dirNr: number, id: bigint], Postponed>,
+    private readonly o: SweepOptions) {}
 
   async firstRound(): Promise<void> {
     for await (const batch of inBatches(this.unsettled(), BATCH_LEDGERS)) {
@@ -163,17 +166,15 @@ class Sweep {
 
   private async postpone({ ledger: { id, dead, old }, live }: Entry): Promise<void> {
     this.asking.add(id);
-    await this.postponed.add(containerPrefix(id) +
-      JSON.stringify([String(id), live, dead !== null || live === null || old.length > 0]));
+    const mayDelete = dead !== null || live === null || old.length > 0;
+    await this.postponed.add([dirNrOf(id), id], { id, live, mayDelete });
   }
 
   private async *postponedBatches(): AsyncGenerator<{ batch: Container[]; mayDelete: boolean }> {
     const { batchMembers } = this.ctx.tuning;
     let next = { batch: [] as Container[], mayDelete: false, members: 0 };
-    for await (const line of this.postponed.drain()) {
-      const [id, live, mayDelete] =
-        JSON.parse(line.slice(line.indexOf(' '))) as [string, Live | null, boolean];
-      next.batch.push({ id: BigInt(id), live });
+    for await (const { id, live, mayDelete } of this.postponed.drain()) {
+      next.batch.push({ id, live });
       next.mayDelete ||= mayDelete;
       next.members += live?.files ?? 0;
       if (next.batch.length < BATCH_LEDGERS && next.members < batchMembers) continue;
@@ -327,7 +328,7 @@ class Sweep {
 /** @returns the number of objects and containers with work that could not be done */
 export async function sweep(ctx: Context, options: SweepOptions = {}): Promise<number> {
   await using gatherer = await Gatherer.start(ctx, options.isDryRun === true);
-  await using postponed = new SpillTable(ctx.spill);
+  await using postponed = new Rows<[number, bigint], Postponed>(ctx.spill);
   const pass = new Sweep(ctx, gatherer, postponed, options);
   try {
     await pass.firstRound();

@@ -12,17 +12,16 @@ import { mapAhead } from '../../util/async.js';
 import { describeOpen } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { decodeLine, encodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
-import { decodeNames, encodeNames } from '../restore/item_text.js';
+import { encodeNames } from '../restore/item_text.js';
 import { reportOf } from '../restore/report.js';
 import type { Steps } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
 import { Versions } from '../restore/versions.js';
+import { Rows } from '../spill/rows.js';
 import { SpillMap } from '../spill/spill_map.js';
-import { SpillTable } from '../spill/spill_table.js';
 import { hasJumped } from '../state/counters.js';
 import { START } from '../state/cursor.js';
 import { readRecords, recordFor } from '../state/record.js';
@@ -66,26 +65,20 @@ async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | nul
   return own === undefined || paths.length === 0 ? null : { own, paths };
 }
 
-function parseRow(row: string): Dataless {
-  const end = row.indexOf(' ');
-  const own = decodeLine(row.slice(end + 1)) as InodeLine;
-  return { own, paths: decodeNames(row.slice(0, end)) };
-}
-
 export class DatalessFiles implements AsyncDisposable {
   /** Some file has been online since before a load, so that load has taken no data. */
   hasDumpedBlocks = false;
   private readonly volume: Volume;
-  private readonly files: SpillTable;
+  private readonly files: Rows<[paths: string], Dataless>;
   /** The lines of their last archived versions, by inode number. */
-  private readonly replacements: SpillMap<string>;
+  private readonly replacements: SpillMap<InodeLine>;
   private readonly replaceable = new InoBitmap();
   /** Those for which the catalogue has no usable version at all. */
   private readonly unarchived = new InoBitmap();
 
   constructor(private readonly tree: AdoptedTree) {
     this.volume = tree.pins.ctx.volume;
-    this.files = new SpillTable(tree.recovery.spill);
+    this.files = new Rows(tree.recovery.spill);
     this.replacements = new SpillMap(tree.recovery.spill);
   }
 
@@ -106,7 +99,7 @@ export class DatalessFiles implements AsyncDisposable {
       (await batch.use(ino, isDataless) === true
         ? await batch.single(() => datalessFile(volume, ino)) : null));
     for await (const file of found) {
-      if (file !== null) await this.files.add(`${encodeNames(file.paths)} ${encodeLine(file.own)}`);
+      if (file !== null) await this.files.add([encodeNames(file.paths)], file);
     }
 
     await using versions = new Versions(recovery, holdings, 'restore');
@@ -118,17 +111,16 @@ export class DatalessFiles implements AsyncDisposable {
       if (refusal !== null || awaitsTarget || this.replaceable.has(own.ino)) continue;
 
       this.replaceable.add(own.ino);
-      await this.replacements.set(String(own.ino), encodeLine(inode));
+      await this.replacements.set(String(own.ino), inode);
     }
   }
 
   all(): AsyncGenerator<Dataless, void, undefined> {
-    return this.files.scanAs('', parseRow);
+    return this.files.under();
   }
 
-  async replacementOf(ino: number): Promise<InodeLine | undefined> {
-    const line = await this.replacements.get(String(ino));
-    return line === undefined ? undefined : decodeLine(line) as InodeLine;
+  replacementOf(ino: number): Promise<InodeLine | undefined> {
+    return this.replacements.get(String(ino));
   }
 
   /**

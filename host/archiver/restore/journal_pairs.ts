@@ -13,10 +13,11 @@ import { inBatches } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { hasData, recordsOf } from '../catalogue/records.js';
-import { SpillTable } from '../spill/spill_table.js';
+import { Rows } from '../spill/rows.js';
 import { containerTimeMs } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
+import { encodeNames } from './item_text.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { namesOf, pathOf, placeOf } from './report.js';
@@ -43,10 +44,6 @@ export function copiedMs(line: InodeLine, mtime: bigint): number {
     .reduce((max, { container }) => Math.max(max, containerTimeMs(container)), 0);
 }
 
-/** The file has had the restored contents until `untilMs`, and others by `changedMs`. */
-type Row =
-  [names: string[], untilMs: number, changedMs: number | null, ino: number, crtime: string];
-
 /** A restored file whose database or journal was written after `untilMs`. */
 interface Pair {
   path: Buffer[];
@@ -56,6 +53,9 @@ interface Pair {
   hasChanged: boolean;
 }
 
+/** The file has had the restored contents until `untilMs`, and others by `changedMs`. */
+type Row = Pick<Pair, 'path' | 'inode' | 'untilMs'> & { changedMs: number | null };
+
 const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
 
 /**
@@ -63,11 +63,11 @@ const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
  * conflict if the file is known to have changed in between. Otherwise the pair can be valid.
  */
 export class RestoredPairs implements AsyncDisposable {
-  private readonly files: SpillTable;
+  private readonly files: Rows<[path: string], Row>;
 
   /** @param catalogueMs the time of the state that is restored */
   constructor(private readonly recovery: Recovery, private readonly catalogueMs: number) {
-    this.files = new SpillTable(recovery.spill);
+    this.files = new Rows(recovery.spill);
   }
 
   async add({ inode, newest }: Leaf, place: Place, oldMtime: bigint | undefined): Promise<void> {
@@ -79,9 +79,9 @@ export class RestoredPairs implements AsyncDisposable {
     const lastMtime = inode === newest ? oldMtime : newest.mtime;
     const changedMs = lastMtime !== undefined && lastMtime > inode.mtime ? msOf(lastMtime) : null;
 
-    const names = namesOf(place).map((name) => name.toString('latin1'));
-    const row: Row = [names, untilMs, changedMs, newest.ino, String(newest.crtime)];
-    await this.files.add(JSON.stringify(row));
+    const path = namesOf(place);
+    await this.files.add([encodeNames(path)],
+      { path, untilMs, changedMs, inode: { ino: newest.ino, crtime: newest.crtime, links: [] } });
   }
 
   /** Call it when the destination has its files. */
@@ -108,15 +108,12 @@ export class RestoredPairs implements AsyncDisposable {
   }
 
   private async *pairsIn(top: TreeDirectory): AsyncGenerator<Pair> {
-    for await (const row of this.files.drain()) {
-      const [names, untilMs, changedMs, ino, crtime] = JSON.parse(row) as Row;
-      const path = names.map((name) => Buffer.from(name, 'latin1'));
-
+    for await (const { path, inode, untilMs, changedMs } of this.files.drain()) {
       const later = await unless(inParent(top, path, (parent, name) =>
         laterPartner(parent, name.toString('latin1'), untilMs)), 'ENOENT', 'ENOTDIR', 'EACCES');
       if (later === null) continue;
 
-      yield { path, untilMs, later, inode: { ino, crtime: BigInt(crtime), links: [] },
+      yield { path, untilMs, later, inode,
         hasChanged: changedMs !== null && changedMs < later.mtimeMs };
     }
   }

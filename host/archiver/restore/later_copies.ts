@@ -33,10 +33,9 @@ import { offsetOf } from '../catalogue/positions.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { ReplayedPart } from '../catalogue/replay.js';
 import { replay, validLines } from '../catalogue/replay.js';
-import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
-import type { SpillTable } from '../spill/spill_table.js';
+import type { Rows } from '../spill/rows.js';
 import type { FileRecord } from '../state/record.js';
-import { CONFLICT, hasSameBytes, recordFor, recordName } from '../state/record.js';
+import { CONFLICT, hasSameBytes, recordFor } from '../state/record.js';
 import type { Recovery } from './recovery.js';
 
 const KEY_CHARS = 32;
@@ -55,8 +54,6 @@ export interface Entry extends LaterCopy {
   /** No rebuild, missing part or split brain lies between this position and its part. */
   unbrokenSince: number;
 }
-
-type StoredEntry = [record: string, part: number, unbrokenSince: number];
 
 const hashOf = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, KEY_CHARS);
@@ -163,8 +160,8 @@ export class LaterCopies {
   private readonly uncopied = new InoBitmap();
   private firstPosition = Infinity;
   private overlaps: Overlap[] | undefined;
-  /** `KEY ORDER ENTRY <tab> LINE`, so that the oldest entry of a key comes first. */
-  private table: Promise<SpillTable> | null = null;
+  /** The oldest entry of a key comes first. */
+  private table: Promise<Rows<[key: string], Entry>> | null = null;
 
   constructor(private readonly recovery: Recovery) {}
 
@@ -207,19 +204,12 @@ export class LaterCopies {
     if (this.firstPosition === Infinity) return;
 
     this.table ??= this.read();
-    for await (const text of (await this.table).scan(key)) {
-      const tab = text.indexOf('\t');
-      const [name, part, unbrokenSince] =
-        JSON.parse(text.slice(SORTABLE_DIGITS, tab)) as StoredEntry;
-      const line = decoded(text.slice(tab + 1)) as InodeLine;
-      const record = recordsOf(line).find((each) => recordName(each) === name) as FileRecord;
-      yield { line, record, part, unbrokenSince };
-    }
+    yield* (await this.table).under(key);
   }
 
-  private async read(): Promise<SpillTable> {
+  private async read(): Promise<Rows<[key: string], Entry>> {
     const { history, search } = this.recovery;
-    const table = this.recovery.newTable();
+    const table = this.recovery.newRows<[string], Entry>();
     const later = history.filter(({ position }) => position >= this.firstPosition);
     const parts = replay(later, {
       ...search, order: 'oldestFirst',
@@ -230,9 +220,8 @@ export class LaterCopies {
       const { listed: { number, position }, contents } = part;
       const warn = (why: string): void => { search.warn(`catalogue part ${number}: ${why}`); };
       for (const text of validLines(contents, warn)) {
-        for (const [key, record] of this.keysOf(text)) {
-          const entry: StoredEntry = [recordName(record), position, unbrokenSince];
-          await table.add(`${key}${sortable(table.count)}${JSON.stringify(entry)}\t${text}`);
+        for (const [key, { line, record }] of this.keysOf(text)) {
+          await table.add([key], { line, record, part: position, unbrokenSince });
         }
       }
     }
@@ -240,13 +229,13 @@ export class LaterCopies {
   }
 
   /** The records of a line that a lookup can ask for, oldest first. */
-  private *keysOf(text: string): Generator<[key: string, record: FileRecord]> {
+  private *keysOf(text: string): Generator<[key: string, copy: LaterCopy]> {
     const isUncopied = this.uncopied.has(inoOfLine(text) ?? 0);
     if (!isUncopied && !RECOPY.test(text)) return;
 
     for (const { line, record } of copiesIn(text)) {
-      if (isUncopied) yield [inodeKey(line, record.dataSeq), record];
-      if (record.generation > 0) yield [bytesKey(line, record), record];
+      if (isUncopied) yield [inodeKey(line, record.dataSeq), { line, record }];
+      if (record.generation > 0) yield [bytesKey(line, record), { line, record }];
     }
   }
 }

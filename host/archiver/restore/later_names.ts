@@ -5,44 +5,41 @@
  * Invariant: no step creates or changes a directory, and none uses an archived path.
  */
 import type { InodeLine } from '../catalogue/line.js';
-import type { SpillTable } from '../spill/spill_table.js';
-import { decodeItem, decodeNames, encodeItem, encodeNames } from './item_text.js';
-import { placeOf } from './report.js';
-import type { Place } from './report.js';
+import type { Rows } from '../spill/rows.js';
+import type { StoredItem } from './item_text.js';
+import { encodeNames, itemAt } from './item_text.js';
 import type { Path } from './selection.js';
 import type { Item, Steps } from './steps.js';
 
 const DIRECTORY_MODE = 0o040700;
 
-/** The path is the archived one, where the search for an earlier version begins. */
-type Archived = Omit<Item, 'name' | 'place'>;
-
-function at(path: Path, item: Archived): Item {
-  return { ...item, name: path.at(-1) as Buffer, place: placeOf(path) as Place };
+interface LaterName {
+  path: Path;
+  /** Of the directories above the path. */
+  inos: readonly number[];
+  /** Its path is the archived one, where the search for an earlier version begins. */
+  item: StoredItem;
 }
 
 /** Only the inode number describes the directory. */
 function directoryAt(path: Path, ino: number, file: Item): Item {
   const inode: InodeLine = { ...file.inode, ino, mode: DIRECTORY_MODE, size: 0n, xattrs: [] };
   const text = path.map((name) => name.toString('latin1')).join('/');
-  return at(path, { inode, path: text, dir: 0, position: file.position, nlink: 1,
-    role: 'existing' });
+  return itemAt({ inode, path: text, dir: 0, position: file.position, nlink: 1, role: 'existing' },
+    path);
 }
 
 export class LaterNames {
-  constructor(private readonly rows: SpillTable) {}
+  constructor(private readonly rows: Rows<[path: string], LaterName>) {}
 
-  /** @param inos of the directories above the path */
-  add(path: Path, inos: readonly number[], item: Archived): Promise<void> {
-    return this.rows.add(`${encodeNames(path)} ${inos.join()} ${encodeItem(item)}`);
+  add(path: Path, inos: readonly number[], item: StoredItem): Promise<void> {
+    return this.rows.add([encodeNames(path)], { path, inos, item });
   }
 
   async *steps(): Steps {
     const open: Item[] = [];
-    for await (const row of this.rows.scan('')) {
-      const [names = '', inos = ''] = row.split(' ', 2);
-      const path = decodeNames(names);
-      const file = at(path, decodeItem(row.slice(names.length + inos.length + 2)));
+    for await (const { path, inos, item: stored } of this.rows.under()) {
+      const file = itemAt(stored, path);
       const parents = path.slice(0, -1);
 
       const other = open.findIndex(({ name }, i) => parents[i]?.equals(name) !== true);
@@ -51,7 +48,7 @@ export class LaterNames {
       }
 
       while (open.length < parents.length) {
-        const ino = Number(inos.split(',')[open.length]);
+        const ino = inos[open.length] as number;
         const item = directoryAt(parents.slice(0, open.length + 1), ino, file);
         open.push(item);
         yield { kind: 'enter', item };

@@ -9,26 +9,27 @@ import { ledgersAfter } from '../catalogue/earlier.js';
 import type { Lineage } from '../catalogue/lineage.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { xattrMap } from '../catalogue/records.js';
-import type { SpillTable } from '../spill/spill_table.js';
-import { containerPrefix } from '../spill/spill_table.js';
+import type { Rows } from '../spill/rows.js';
 import { decodeLedger } from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
 import { addMarks } from '../state/purge_marks.js';
 import type { LedgerSource } from './holdings.js';
 import type { Recovery } from './recovery.js';
 
-async function readMarks(recovery: Recovery, head: ListedPart): Promise<SpillTable> {
+type Marks = Rows<[container: bigint], [number, number][]>;
+
+async function readMarks(recovery: Recovery, head: ListedPart): Promise<Marks> {
   const onUnreadable = ({ number }: ListedPart): void => {
     recovery.warn(`catalogue part ${number} cannot be read, so files that were purged then may be `
       + 'restored; check the restored files');
   };
 
-  const table = recovery.newTable();
+  const table: Marks = recovery.newRows();
   for await (const ledgers of ledgersAfter(recovery.store, head, recovery.warn, onUnreadable)) {
     for (const [id, line] of ledgers) {
       try {
         const { purged } = decodeLedger(id, xattrMap(line));
-        if (purged) await table.add(containerPrefix(id) + JSON.stringify([...purged]));
+        if (purged) await table.add([id], [...purged]);
       } catch (e) {
         if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
         recovery.warn(asScoutfsError(e).message);
@@ -51,14 +52,12 @@ export function partTimesOf({ parts, store }: Lineage): Map<number, number> {
 
 /** Its ledgers have only marks, so it goes before the other sources. */
 export function purgesAfter(recovery: Recovery, head: ListedPart): LedgerSource {
-  let table: Promise<SpillTable> | undefined;
+  let table: Promise<Marks> | undefined;
   return async (id) => {
     table ??= readMarks(recovery, head);
 
     const marked: Marked = {};
-    for await (const line of (await table).scan(containerPrefix(id))) {
-      addMarks(marked, JSON.parse(line) as [number, number][]);
-    }
+    for await (const marks of (await table).under(id)) addMarks(marked, marks);
     return { wants: [], copies: [], ...marked };
   };
 }

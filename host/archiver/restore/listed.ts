@@ -23,15 +23,15 @@ import type { Submounts } from '../../env/os/submounts.js';
 import { joinSorted } from '../../util/join.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
-import { ROOT_INO, decodeLine, encodeLine, isSafeName } from '../catalogue/line.js';
+import { ROOT_INO, isSafeName } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { SORTABLE_DIGITS as DIGITS, sortable } from '../spill/sorter.js';
-import type { SpillTable } from '../spill/spill_table.js';
+import type { Rows } from '../spill/rows.js';
+import { sortable } from '../spill/sorter.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
-import { decodeNames, encodeNames } from './item_text.js';
+import { encodeNames } from './item_text.js';
 import { LaterNames } from './later_names.js';
 import type { SourceList } from './long_list.js';
 import type { Recovery } from './recovery.js';
@@ -89,12 +89,12 @@ const includes = (paths: readonly Path[], path: Path): boolean =>
   paths.some((other) => joinPath(other).equals(joinPath(path)));
 const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
 
-type StoredLink = [dir: number, name: string];
+type Loss = ListedLoss & { isExempt: boolean };
+type ByInode<Value> = Rows<[ino: number], Value>;
 
 interface SortedLosses {
   inos: InoBitmap;
-  /** `INODE POSITION JSON`, without the spaces. */
-  table: SpillTable;
+  table: ByInode<Loss>;
 }
 
 interface SelectOptions {
@@ -110,50 +110,13 @@ interface SelectOptions {
   substitutes: Substitutes;
 }
 
-function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedLoss,
-  isExempt: boolean): string {
-  return JSON.stringify([kind, ino, encodeNames(paths), newPath?.toString('hex'), inodeRanges,
-    removed?.crtime.toString(), isExempt]);
-}
-
-type DecodedLoss = ListedLoss & { crtime: string | null; isExempt: boolean };
-
-function decodeLoss(text: string): DecodedLoss {
-  const [kind, ino, paths, newPath, inodeRanges, crtime, isExempt] = JSON.parse(text) as
-    [string, number, string, string | null, ListedLoss['inodeRanges'], string | null, boolean];
-  return { kind, ino, paths: decodeNames(paths), inodeRanges, crtime, isExempt,
-    newPath: newPath === null ? null : Buffer.from(newPath, 'hex') };
-}
-
-const encodeExisting = ({ at, kinds, inode, paths, isMisplaced }: Existing): string => JSON
-  .stringify([encodeNames(at), [...kinds], encodeLine(inode), paths.map(encodeNames), isMisplaced]);
-
-async function* readExisting(table: SpillTable): Listed['existing'] {
-  for await (const text of table.drain()) {
-    const [at, kinds, inode, paths, isMisplaced] =
-      JSON.parse(text) as [string, string[], string, string[], boolean];
-    yield { at: decodeNames(at), kinds: new Set(kinds), inode: decodeLine(inode) as InodeLine,
-      paths: paths.map(decodeNames), isMisplaced };
-  }
-}
-
-async function* readMoves(table: SpillTable): Listed['moves'] {
-  for await (const text of table.drain()) {
-    const [from = [], to = []] = text.split(' ').map(decodeNames);
-    yield { from, to };
-  }
-}
-
-const addByInode = (table: SpillTable, ino: number, text: string): Promise<void> =>
-  table.add(sortable(ino) + sortable(table.count) + text);
-
 /** Reads the whole report, so that an invalid one fails before the catalogue is loaded. */
 export async function sortLosses(recovery: Recovery,
   losses: Iterable<ListedLoss> | AsyncIterable<ListedLoss>): Promise<SortedLosses> {
-  const [inos, table] = [new InoBitmap(), recovery.newTable()];
+  const [inos, table] = [new InoBitmap(), recovery.newRows<[number], Loss>()];
   for await (const loss of losses) {
     inos.add(loss.ino);
-    await addByInode(table, loss.ino, encodeLoss(loss, recovery.exempt?.hasLoss(loss) === true));
+    await table.add([loss.ino], { isExempt: recovery.exempt?.hasLoss(loss) === true, ...loss });
     recovery.progress.count('losses read', table.count);
   }
   return { inos, table };
@@ -161,17 +124,15 @@ export async function sortLosses(recovery: Recovery,
 
 /** The listed inodes and all directories of a snapshot. */
 class Inodes {
-  constructor(readonly listed: InoBitmap, private readonly directories: SpillMap<StoredLink>) {}
+  constructor(readonly listed: InoBitmap, private readonly directories: SpillMap<Link>) {}
 
   /** @param lines gets one for each name of a listed inode */
-  async read(snapshot: Snapshot, lines: SpillTable): Promise<void> {
-    if (snapshot.root !== null) await addByInode(lines, ROOT_INO, encodeLine(snapshot.root));
+  async read(snapshot: Snapshot, lines: ByInode<InodeLine>): Promise<void> {
+    if (snapshot.root !== null) await lines.add([ROOT_INO], snapshot.root);
     for await (const { inode, dir, name } of snapshot.placed()) {
-      if (typeOf(inode) === 'directory') {
-        await this.directories.set(String(inode.ino), [dir, name.toString('latin1')]);
-      }
+      if (typeOf(inode) === 'directory') await this.directories.set(`${inode.ino}`, { dir, name });
       if (!this.listed.has(inode.ino)) continue;
-      await addByInode(lines, inode.ino, encodeLine({ ...inode, links: [{ dir, name }] }));
+      await lines.add([inode.ino], { ...inode, links: [{ dir, name }] });
     }
   }
 
@@ -192,8 +153,8 @@ class Inodes {
       // A snapshot is not atomic, so its directories can form a loop.
       if (link === undefined || visited.has(at)) return null;
       visited.add(at);
-      names.push(Buffer.from(link[1], 'latin1'));
-      [at] = link;
+      names.push(link.name);
+      at = link.dir;
     }
     return names.reverse();
   }
@@ -201,25 +162,24 @@ class Inodes {
 
 class Selector implements AsyncDisposable {
   readonly result: Listed;
-  private readonly existing: SpillTable;
-  private readonly moves: SpillTable;
-  /** `INODE POSITION PATH LATER_PATH`, with a space only before the optional last field. */
-  private readonly wanted: SpillTable;
+  private readonly existing: Rows<[path: string], Existing>;
+  private readonly moves: Rows<[from: string], { from: Path; to: Path }>;
+  private readonly wanted: ByInode<{ ino: number; names: Path; later: Path | undefined }>;
   /** The paths of `result.renamed`. */
   private readonly taken: SpillMap<true>;
 
   constructor(private readonly recovery: Recovery, private readonly snapshot: Snapshot,
     private readonly root: TreeDirectory, private readonly inodes: Inodes,
     private readonly o: SelectOptions) {
-    [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
-    this.wanted = recovery.newTable();
+    [this.existing, this.moves] = [recovery.newRows(), recovery.newRows()];
+    this.wanted = recovery.newRows();
     this.taken = new SpillMap(recovery.spill);
-    this.result = { existing: readExisting(this.existing), moves: readMoves(this.moves),
-      renamed: new LaterNames(recovery.newTable()), nameless: [], left: [] };
+    this.result = { existing: this.existing.drain(), moves: this.moves.drain(),
+      renamed: new LaterNames(recovery.newRows()), nameless: [], left: [] };
   }
 
   /** @param losses all of one inode */
-  async add(ino: number, losses: readonly DecodedLoss[], inode: InodeLine | undefined):
+  async add(ino: number, losses: readonly Loss[], inode: InodeLine | undefined):
   Promise<void> {
     const { result, inodes } = this;
     const kinds = new Set(losses.map((loss) => loss.kind));
@@ -236,7 +196,7 @@ class Selector implements AsyncDisposable {
       result.left.push(ino);
     } else if (kinds.has('removed') || kinds.has('possibly-deleted')
       || (kinds.has('unverified') && newPath !== null)) {
-      const crtime = losses.find((loss) => loss.crtime !== null)?.crtime ?? null;
+      const crtime = losses.find((loss) => loss.removed !== undefined)?.removed?.crtime ?? null;
       if (archived.length === 0) {
         for (const path of reported) await this.o.substitutes.add(path, crtime);
       }
@@ -259,16 +219,15 @@ class Selector implements AsyncDisposable {
   /** Selects the wanted paths, except those that a renamed file gets. Call it after all `add`. */
   async finish(): Promise<void> {
     const { result } = this;
-    for await (const row of this.wanted.drain()) {
-      const paths = row.slice(2 * DIGITS);
-      const [names = [], later] = paths.split(' ').map(decodeNames);
+    for await (const { ino, names, later } of this.wanted.drain()) {
       if (await this.isTaken(names)) {
-        this.leave(parseInt(row.slice(0, DIGITS), 16));
+        this.leave(ino);
         continue;
       }
 
       await this.o.sources.add({ shown: decodePath(joinPath(names)), names, existing: 0 });
-      if (later !== undefined) await this.moves.add(paths);
+      if (later === undefined) continue;
+      await this.moves.add([encodeNames(names)], { from: names, to: later });
     }
     result.left = [...new Set(result.left)];
   }
@@ -283,8 +242,7 @@ class Selector implements AsyncDisposable {
 
   /** @param later where the restored file is moved */
   private addPath(ino: number, path: Path, later?: Path): Promise<void> {
-    const paths = later === undefined ? [path] : [path, later];
-    return addByInode(this.wanted, ino, paths.map(encodeNames).join(' '));
+    return this.wanted.add([ino], { ino, names: path, later });
   }
 
   private async statAt(path: Path): Promise<TreeStat | null> {
@@ -415,7 +373,7 @@ class Selector implements AsyncDisposable {
     } else if (kinds.has('attributes') ? Number(stat.mode) === INVENTED_MODE && stat.uid === 0n
       : kinds.has('outdated') || stat.ctimeNs === inode.ctime) {
       const isMisplaced = kinds.has('names') && known.length < current.length;
-      await this.existing.add(encodeExisting({ at, kinds, inode, paths, isMisplaced }));
+      await this.existing.add([encodeNames(at)], { at, kinds, inode, paths, isMisplaced });
     } else {
       result.left.push(ino);
     }
@@ -425,19 +383,18 @@ class Selector implements AsyncDisposable {
 export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   { inos, table }: SortedLosses, o: SelectOptions): Promise<Listed> {
   await using root = await o.fs.open(o.path);
-  await using directories = new SpillMap<StoredLink>(recovery.spill);
-  const [inodes, lines] = [new Inodes(inos, directories), recovery.newTable()];
+  await using directories = new SpillMap<Link>(recovery.spill);
+  const [inodes, lines] = [new Inodes(inos, directories), recovery.newRows<[number], InodeLine>()];
   await inodes.read(snapshot, lines);
   await using selector = new Selector(recovery, snapshot, root, inodes, o);
-  const joined = joinSorted([table.drain(), lines.drain()], (text) => text.slice(0, DIGITS));
-  for await (const [reported = [], archived = []] of joined) {
-    const losses = reported.map((text) => decodeLoss(text.slice(2 * DIGITS)));
-    const names = archived.map((text) => decodeLine(text.slice(2 * DIGITS)) as InodeLine);
+  const joined =
+    joinSorted<Loss | InodeLine>([table.drain(), lines.drain()], ({ ino }) => sortable(ino));
+  for await (const [losses, names] of joined as AsyncIterable<[Loss[], InodeLine[]]>) {
     const inode = names[0] && { ...names[0], links: names.flatMap(({ links }) => links) };
     if (losses[0] === undefined) continue;
 
     // Until a rebuilt volume has its own catalogue, its inode numbers belong to other files there.
-    const isOther = losses.some(({ crtime }) => crtime !== null && crtime !== `${inode?.crtime}`);
+    const isOther = losses.some(({ removed }) => removed && removed.crtime !== inode?.crtime);
     await selector.add(losses[0].ino, losses, isOther ? undefined : inode);
   }
   await selector.finish();

@@ -11,11 +11,12 @@
  *   - the order of the steps is the same, because it decides which names become hard links
  */
 import { assert } from '../../observe/errors.js';
+import { Rows } from '../spill/rows.js';
 import { sortable } from '../spill/sorter.js';
 import type { Spill } from '../spill/spill_table.js';
-import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
-import { decodeItem, decodeNames, encodeItem, encodeNames } from './item_text.js';
+import type { StoredItem } from './item_text.js';
+import { encodeNames, itemAt, storedOf } from './item_text.js';
 import type { Recovery } from './recovery.js';
 import { namesOf } from './report.js';
 import type { Path, Source } from './selection.js';
@@ -23,29 +24,22 @@ import type { Item, Steps } from './steps.js';
 
 /** Sorted by path. All are added before the first read. */
 export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
-  private readonly table: SpillTable;
+  private readonly table: Rows<[path: string], Source>;
 
   constructor(spill: Spill) {
-    this.table = new SpillTable(spill);
+    this.table = new Rows(spill);
   }
 
   get length(): number {
     return this.table.count;
   }
 
-  add({ shown, names, existing, literal, symlinkDepth }: Source): Promise<void> {
-    const fields = [shown, existing, ...literal ? [encodeNames(literal), symlinkDepth] : []];
-    return this.table.add(`${encodeNames(names)} ${JSON.stringify(fields)}`);
+  add(source: Source): Promise<void> {
+    return this.table.add([encodeNames(source.names)], source);
   }
 
-  async *[Symbol.asyncIterator](): AsyncGenerator<Source, void, undefined> {
-    for await (const line of this.table.scan('')) {
-      const space = line.indexOf(' ');
-      const [shown, existing, literal, symlinkDepth = null] =
-        JSON.parse(line.slice(space)) as [string, number, string?, (number | null)?];
-      yield { shown, existing, names: decodeNames(line.slice(0, space)),
-        ...literal === undefined ? {} : { literal: decodeNames(literal), symlinkDepth } };
-    }
+  [Symbol.asyncIterator](): AsyncGenerator<Source, void, undefined> {
+    return this.table.under();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -53,9 +47,10 @@ export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
   }
 }
 
-const isDirectory = ({ inode }: Item): boolean => typeOf(inode) === 'directory';
+const isDirectory = ({ inode }: StoredItem): boolean => typeOf(inode) === 'directory';
 
-const newestFirst = (item: Item): string => sortable(Number.MAX_SAFE_INTEGER - item.position);
+const newestFirst = ({ position }: StoredItem): string =>
+  sortable(Number.MAX_SAFE_INTEGER - position);
 
 /** Of several items for one path, the lowest is used. */
 function rankOf(item: Item): string {
@@ -63,15 +58,22 @@ function rankOf(item: Item): string {
   return `${rank}${newestFirst(item)}`;
 }
 
+interface Candidate {
+  /** Its path in the destination, from `encodeNames`. */
+  key: string;
+  /** The depth of the nearest named path at or above it. */
+  origin: number;
+  item: StoredItem;
+}
+
 export class MergedSteps implements AsyncDisposable {
-  /** `PATH RANK ORIGIN ITEM`. ORIGIN is the depth of the nearest named path at or above it. */
-  private readonly candidates: SpillTable;
-  /** `ORDER ITEM`, which sorts in the order of `Selection.steps`. */
-  private readonly items: SpillTable;
+  private readonly candidates: Rows<[path: string, rank: string, origin: number], Candidate>;
+  /** In the order of `Selection.steps`. */
+  private readonly items: Rows<[order: string], StoredItem>;
 
   constructor(recovery: Recovery) {
-    this.candidates = new SpillTable(recovery.spill);
-    this.items = new SpillTable(recovery.spill);
+    this.candidates = new Rows(recovery.spill);
+    this.items = new Rows(recovery.spill);
   }
 
   /** @param steps of one batch, from the root */
@@ -82,8 +84,8 @@ export class MergedSteps implements AsyncDisposable {
       const names = namesOf(item.place);
       const depth = names.length;
       const origin = origins[depth] = item.role === 'named' ? depth : origins[depth - 1] ?? 0;
-      await this.candidates.add(
-        `${encodeNames(names)} ${rankOf(item)} ${origin} ${encodeItem(item)}`);
+      const key = encodeNames(names);
+      await this.candidates.add([key, rankOf(item), origin], { key, origin, item: storedOf(item) });
     }
   }
 
@@ -92,32 +94,30 @@ export class MergedSteps implements AsyncDisposable {
     /** The directories above the current path. */
     const open = [{ key: '', order: '', origin: 0 }];
     let previous = '';
-    for await (const line of this.candidates.drain()) {
-      const [key = '', , from] = line.split(' ', 3);
+    for await (const { key, origin, item } of this.candidates.drain()) {
       if (key === previous) continue;
-      const text = line.slice(line.indexOf('['));
-      const [item, depth] = [decodeItem(text), key.split('/').length - 1];
+      const depth = key.split('/').length - 1;
       const parent = open[depth - 1];
       if (parent?.key !== key.slice(0, key.lastIndexOf('/'))) {
         assert(item.role !== 'named', 'a named path has its ancestors');
         continue;
       }
-      if (item.role === undefined && Number(from) < parent.origin) continue;
+      if (item.role === undefined && origin < parent.origin) continue;
       previous = key;
       const group = item.role === undefined ? '0' : `1${newestFirst(item)}`;
-      const order = `${parent.order}/${group}${item.name.toString('hex')}`;
+      const order = `${parent.order}/${group}${itemAt(item).name.toString('hex')}`;
       if (isDirectory(item)) {
         open[depth] = { key, order, origin: item.role === 'named' ? depth : parent.origin };
       }
-      await this.items.add(`${order} ${text}`);
+      await this.items.add([order], item);
     }
   }
 
   /** The steps below a directory that all paths lead through. */
   async *steps(top: Path): Steps {
     const open: Item[] = [];
-    for await (const line of this.items.scan('')) {
-      const item = decodeItem(line.slice(line.indexOf(' ') + 1));
+    for await (const stored of this.items.under()) {
+      const item = itemAt(stored);
       const depth = namesOf(item.place).length - top.length;
       if (depth <= 0) continue;
       while (open.length >= depth) yield { kind: 'leave', item: open.pop() as Item };

@@ -14,7 +14,7 @@ const keyOf = (path: Path): string => path.map((name) => name.toString('latin1')
 
 export class Substitutes implements AsyncDisposable {
   /** Of the removed inodes, by path; null if the report lacks it. */
-  private readonly crtimes: SpillMap<string | null>;
+  private readonly crtimes: SpillMap<bigint | null>;
   private readonly barriers: SpillMap<string[]>;
 
   constructor(spill: Spill) {
@@ -22,7 +22,7 @@ export class Substitutes implements AsyncDisposable {
     this.barriers = new SpillMap(spill);
   }
 
-  async add(path: Path, crtime: string | null): Promise<void> {
+  async add(path: Path, crtime: bigint | null): Promise<void> {
     const key = keyOf(path);
     if (await this.crtimes.get(key) === undefined) await this.crtimes.set(key, crtime);
   }
@@ -31,7 +31,7 @@ export class Substitutes implements AsyncDisposable {
   async noteSelected(path: Path, { root, entries }: LastState): Promise<void> {
     const key = keyOf(path);
     const crtime = await this.crtimes.get(key);
-    if (crtime === undefined || crtime === entries.at(-1)?.inode.crtime.toString()) return;
+    if (crtime === undefined || crtime === entries.at(-1)?.inode.crtime) return;
 
     const directories = [root ?? [], entries.slice(0, -1).map(({ inode }) => inode)].flat();
     const barriers = directories.filter(isBarrier).map(permissionsOf);

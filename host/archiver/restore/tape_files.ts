@@ -9,12 +9,10 @@
  *   - a directory is used only if its path still leads to the inode that the walk has seen
  *   - nothing that may read from a target is awaited in a slot of one
  */
-import { deserialize, serialize } from 'node:v8';
 import { descriptorLimit } from '../../env/os/descriptor_limit.js';
 import { Gate } from '../../util/async.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
-import { SpillTable } from '../spill/spill_table.js';
+import { Rows, decodeValue, encodeValue } from '../spill/rows.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import type { Copy } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
@@ -66,12 +64,9 @@ interface Deps {
   complete(file: TreeFile, leaf: Leaf, fetched: Fetched): Promise<void>;
 }
 
-const encode = (value: Part | Later): string => serialize(value).toString('base64');
-const decode = (text: string): unknown => deserialize(Buffer.from(text, 'base64'));
-
 export class TapeFiles implements AsyncDisposable {
   private order: TapeOrder;
-  private readonly later: SpillTable;
+  private readonly later: Rows<[], Later>;
   /** The inodes with several names, of which one is in `order`. */
   private readonly linked: SpillMap<true>;
   private readonly tapeCopyOf: TapeCopies;
@@ -85,7 +80,7 @@ export class TapeFiles implements AsyncDisposable {
 
   constructor(private readonly recovery: Recovery, private readonly d: Deps) {
     this.order = new TapeOrder(recovery.fetchDeps(), recovery.spill);
-    this.later = new SpillTable(recovery.spill);
+    this.later = new Rows(recovery.spill);
     this.linked = new SpillMap(recovery.spill);
     this.tapeCopyOf = d.reader.tapeCopies();
   }
@@ -112,14 +107,14 @@ export class TapeFiles implements AsyncDisposable {
     if (nlink > 1) await this.linked.set(id, true);
     const nr = this.files++;
     for (const { segment, copy } of parts) {
-      const part = encode({ nr, level, entry, segment, count: parts.length });
+      const part = encodeValue({ nr, level, entry, segment, count: parts.length });
       await this.adding.run(() => this.order.add(copy, part));
     }
     return true;
   }
 
   addLater(later: Later): Promise<void> {
-    return this.adding.run(() => this.later.add(sortable(this.later.count) + encode(later)));
+    return this.adding.run(() => this.later.add([], later));
   }
 
   async run(): Promise<void> {
@@ -137,8 +132,7 @@ export class TapeFiles implements AsyncDisposable {
         throw error;
       });
     }
-    for await (const line of this.later.drain()) {
-      const later = decode(line.slice(SORTABLE_DIGITS)) as Later;
+    for await (const later of this.later.drain()) {
       await ('inode' in later ? writer.finishDeferred(later.level, later.inode)
         : writer.createDeferred(later.level, await this.leafOf(later.entry)));
     }
@@ -164,7 +158,7 @@ export class TapeFiles implements AsyncDisposable {
     const { reader } = this.d;
     const [parts, tried] = [[] as Part[], new Set<Part>()];
     for (const item of object.items) {
-      const part = decode(item) as Part;
+      const part = decodeValue(item) as Part;
       if (this.admits(part)) parts.push(part);
       else await this.adding.run(() => this.order.add(object, item));
     }

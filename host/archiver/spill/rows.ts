@@ -1,7 +1,7 @@
 /**
  * A `SpillTable` of typed values, sorted by a tuple.
  *
- * A value consists of plain objects, arrays, primitives and Buffers. It is read back as a copy.
+ * A value consists of plain objects, arrays, Sets, primitives and Buffers. It is read as a copy.
  *
  * Invariants
  *   - those of `spill_table.ts`
@@ -38,8 +38,9 @@ function toJson(value: unknown): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (Buffer.isBuffer(value)) return `${TAG}b${value.toString('base64')}`;
   if (Array.isArray(value)) return value.map(toJson);
+  if (value instanceof Set) return `${TAG}S${encodeValue([...value])}`;
 
-  assert(value.constructor === Object, 'a row has only plain objects');
+  assert(Object.getPrototypeOf(value) === Object.prototype, 'a row has only plain objects');
   const fields: Record<string, unknown> = { ...value };
   for (const name in fields) fields[name] = toJson(fields[name]);
   return fields;
@@ -59,15 +60,16 @@ function fromJson(json: unknown): unknown {
     case 'i': return BigInt(text);
     case 'b': return Buffer.from(text, 'base64');
     case 'n': return Number(text);
+    case 'S': return new Set(decodeValue(text) as unknown[]);
     case 's': return text;
     default: return undefined;
   }
 }
 
 /** One line of text, without a tab. */
-const encodeValue = (value: unknown): string => JSON.stringify(toJson(value));
+export const encodeValue = (value: unknown): string => JSON.stringify(toJson(value));
 
-function decodeValue(text: string): unknown {
+export function decodeValue(text: string): unknown {
   const json: unknown = JSON.parse(text);
   return text.includes(TAG) ? fromJson(json) : json;
 }

@@ -1,5 +1,5 @@
 /**
- * A map of JSON values that is read while it grows, in bounded memory.
+ * A map of values, as in `rows.ts`, that is read while it grows, in bounded memory.
  *
  * New entries are in a Map. When that is full it becomes a sorted table in scratch space, and
  * `FAN_IN` tables of one size are merged, so a lookup reads a logarithmic number of them. A Bloom
@@ -9,6 +9,7 @@
  */
 import { createHash } from 'node:crypto';
 import { Gate } from '../../util/async.js';
+import { decodeValue, encodeValue } from './rows.js';
 import type { Spill } from './spill_table.js';
 import { SpillTable } from './spill_table.js';
 
@@ -39,12 +40,12 @@ export class SpillMap<V> implements AsyncDisposable {
   async get(key: string): Promise<V | undefined> {
     const { filter } = this;
     const text = this.recent.get(key) ?? (filter && await this.search(hashOf(key), filter));
-    return text === null ? undefined : JSON.parse(text) as V;
+    return text === null ? undefined : decodeValue(text) as V;
   }
 
   set(key: string, value: V): Promise<void> {
     return this.mutex.run(async () => {
-      const text = JSON.stringify(value);
+      const text = encodeValue(value);
       this.recent.set(key, text);
       this.chars += HASH_CHARS + text.length;
       if (this.chars >= this.spill.chars) await this.flush();

@@ -6,6 +6,7 @@ import { memoryScratch } from './oracle.js';
 const VALUES = [
   0, -1.5, Infinity, NaN, null, undefined, true, -(2n ** 70n), '', 'a\tb\nc', '\ud800', '\x7fi1',
   Buffer.alloc(0), Buffer.from([0, 10, 0x7f, 0xff]), [1n, undefined, [Buffer.from('x')]],
+  new Set(['a', 1n]),
   { size: 1n, names: [{ name: Buffer.from('\x7f'), path: null }], absent: undefined },
 ];
 
@@ -41,5 +42,5 @@ void t.test('keys and values that would not return unchanged are refused', async
   await using rows = new Rows<[string | number], unknown>({ scratch: undefined, chars: 0 });
   t.throws(() => rows.add(['a b'], 0), /no space/);
   t.throws(() => rows.add([-1], 0), /not negative/);
-  t.throws(() => rows.add([0], { kinds: new Set() }), /plain objects/);
+  t.throws(() => rows.add([0], { kinds: new Map() }), /plain objects/);
 });

@@ -8,7 +8,7 @@
  */
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
-import { ROOT_INO, decodeLine, encodeLine, isSafeName } from '../../catalogue/line.js';
+import { ROOT_INO, isSafeName } from '../../catalogue/line.js';
 import { permissionsOf } from '../../catalogue/records.js';
 import { hasUnfinishedMode } from '../../restore/tree.js';
 import { SpillMap } from '../../spill/spill_map.js';
@@ -64,7 +64,7 @@ export class Directories implements AsyncDisposable {
   private readonly lives = new BoundedCache<number, Promise<Life>>(CACHED_DIRECTORIES);
   private readonly locations = new BoundedCache<number, Location | null>(CACHED_DIRECTORIES);
   /** The lines of the deleted directories, by path. */
-  private readonly planned: SpillMap<string>;
+  private readonly planned: SpillMap<InodeLine>;
 
   constructor(spill: Spill, private readonly states: InodeStates,
     private readonly tree: RecoveredTree) {
@@ -143,9 +143,9 @@ export class Directories implements AsyncDisposable {
 
   private async plan(path: string, inode: InodeLine): Promise<InodeLine> {
     const earlier = await this.planned.get(path);
-    if (earlier !== undefined) return decodeLine(earlier) as InodeLine;
+    if (earlier !== undefined) return earlier;
 
-    await this.planned.set(path, encodeLine(inode));
+    await this.planned.set(path, inode);
     return inode;
   }
 

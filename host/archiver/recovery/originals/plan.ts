@@ -5,30 +5,24 @@
  *   - entries are added in the order of a walk
  *   - a directory of the recovered tree keeps its attributes
  */
-import type { InodeLine } from '../../catalogue/line.js';
-import { decodeItem, encodeItem } from '../../restore/item_text.js';
-import type { Item, Step, Steps } from '../../restore/steps.js';
-import { SORTABLE_DIGITS as DIGITS, sortable } from '../../spill/sorter.js';
+import type { StoredItem } from '../../restore/item_text.js';
+import { itemAt } from '../../restore/item_text.js';
+import type { Step, Steps } from '../../restore/steps.js';
+import { Rows } from '../../spill/rows.js';
 import type { Spill } from '../../spill/spill_table.js';
-import { SpillTable } from '../../spill/spill_table.js';
 import type { Deletion } from './deletions.js';
 import type { Location } from './directories.js';
 import { ancestorsOf } from './directories.js';
 
-function parseRow(row: string): Step {
-  const end = row.indexOf(' ');
-  return { kind: row.slice(DIGITS, end) as Step['kind'], item: decodeItem(row.slice(end + 1)) };
-}
-
 export class Plan implements AsyncDisposable {
-  private readonly rows: SpillTable;
+  private readonly rows: Rows<[], [Step['kind'], StoredItem]>;
   /** From below the root to the current directory. */
   private readonly open: Location[] = [];
   private lastLeaf: string | null = null;
 
   /** @param position of the last catalogue part */
   constructor(spill: Spill, private readonly position: number) {
-    this.rows = new SpillTable(spill);
+    this.rows = new Rows(spill);
   }
 
   get isEmpty(): boolean {
@@ -57,11 +51,11 @@ export class Plan implements AsyncDisposable {
   /** Adds an entry to the current directory. */
   async addLeaf({ path, inode, dir, nlink }: Deletion): Promise<void> {
     this.lastLeaf = path;
-    await this.add('leaf', path, inode, { dir, nlink, isDeleted: true });
+    await this.add('leaf', { path, inode, dir, nlink, isDeleted: true });
   }
 
-  steps(): Steps {
-    return this.rows.scanAs('', parseRow);
+  async *steps(): Steps {
+    for await (const [kind, item] of this.rows.under()) yield { kind, item: itemAt(item) };
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -70,12 +64,10 @@ export class Plan implements AsyncDisposable {
 
   private addDirectory(kind: Step['kind'], { path, inode, isUnfinished }: Location): Promise<void> {
     const role = isUnfinished ? 'ancestor' : 'existing';
-    return this.add(kind, path, inode, { dir: inode.links[0]?.dir ?? 0, nlink: 1, role });
+    return this.add(kind, { path, inode, dir: inode.links[0]?.dir ?? 0, nlink: 1, role });
   }
 
-  private add(kind: Step['kind'], path: string, inode: InodeLine,
-    entry: Pick<Item, 'dir' | 'nlink' | 'role' | 'isDeleted'>): Promise<void> {
-    const item = encodeItem({ path, inode, position: this.position, ...entry });
-    return this.rows.add(`${sortable(this.rows.count)}${kind} ${item}`);
+  private add(kind: Step['kind'], item: Omit<StoredItem, 'position'>): Promise<void> {
+    return this.rows.add([], [kind, { position: this.position, ...item }]);
   }
 }

@@ -11,9 +11,8 @@ import { InoBitmap } from '../../catalogue/ino_set.js';
 import { compileRules } from '../../policy/policy.js';
 import type { LostInode } from '../../restore/listed.js';
 import type { Recovery } from '../../restore/recovery.js';
-import { sortable } from '../../spill/sorter.js';
+import { Rows } from '../../spill/rows.js';
 import { SpillMap } from '../../spill/spill_map.js';
-import { SpillTable } from '../../spill/spill_table.js';
 import type { Volume } from '../../volume/volume.js';
 import { bytesOf, lineAt } from './recovered_tree.js';
 import type { Period } from './rule.js';
@@ -28,12 +27,9 @@ function append(periods: Period[], next: Period): void {
   else last.untilMs = Math.max(last.untilMs, next.untilMs);
 }
 
-/** A row that sorts by the start of the window. */
-const rowOf = (window: Period, path: string): string =>
-  sortable(Math.max(0, window.fromMs)) + JSON.stringify([window, path]);
+type Row = [window: Period, path: string];
 
-const parseRow = (row: string): [Period, string] =>
-  JSON.parse(row.slice(row.indexOf('['))) as [Period, string];
+const startOf = ({ fromMs }: Period): number => Math.max(0, fromMs);
 
 /** No scope ends with a slash. */
 const stemKey = (stem: string): string => `${stem}/`;
@@ -48,14 +44,14 @@ export class Windows implements AsyncDisposable {
   readonly scopes = new InoBitmap();
   /** The same for the directories of the older files. */
   readonly olderDirectories = new InoBitmap();
-  private readonly added: SpillTable;
+  private readonly added: Rows<[startMs: number], Row>;
   /** By scope, by `stemKey` and by `olderKey`. */
   private readonly byKey: SpillMap<Period[]>;
   private readonly cached = new BoundedCache<string, Promise<Period[]>>(CACHED_DIRECTORIES);
   private readonly place: ReturnType<typeof compileRules>;
 
   constructor(private readonly recovery: Recovery) {
-    this.added = new SpillTable(recovery.spill);
+    this.added = new Rows(recovery.spill);
     this.byKey = new SpillMap(recovery.spill);
     this.place = compileRules(recovery.policy);
   }
@@ -68,20 +64,21 @@ export class Windows implements AsyncDisposable {
   async add(inode: LostInode, path: string): Promise<void> {
     if (this.place({ paths: [bytesOf(path)], ...inode }).copies.length === 0) return;
 
-    await this.added.add(rowOf(windowOf(inode), path));
+    const window = windowOf(inode);
+    await this.added.add([startOf(window)], [window, path]);
   }
 
   /** For each name of a file that comes back in the version with that mtime. */
   async addOlder(latest: LostInode, path: string, mtime: bigint): Promise<void> {
-    await this.added.add(rowOf(windowOfOlder(latest, mtime), olderKey(parentOf(path))));
+    const window = windowOfOlder(latest, mtime);
+    await this.added.add([startOf(window)], [window, olderKey(parentOf(path))]);
   }
 
   /** @param volume has the directories of the lost files by now */
   async seal(volume: Volume): Promise<void> {
-    await using rows = new SpillTable(this.recovery.spill);
+    await using rows = new Rows<[hexKey: string, startMs: number], Row>(this.recovery.spill);
     const scopes = new BoundedCache<string, Promise<string>>(CACHED_DIRECTORIES);
-    for await (const row of this.added.drain()) {
-      const [window, path] = parseRow(row);
+    for await (const [window, path] of this.added.drain()) {
       append(this.all, window);
 
       const directory = parentOf(path);
@@ -90,13 +87,12 @@ export class Windows implements AsyncDisposable {
         ...stemsOf(path).map(stemKey),
       ];
       for (const key of keys) {
-        await rows.add(`${bytesOf(key).toString('hex')} ${rowOf(window, key)}`);
+        await rows.add([bytesOf(key).toString('hex'), startOf(window)], [window, key]);
       }
     }
 
     let open: { key: string; windows: Period[] } | undefined;
-    for await (const row of rows.drain()) {
-      const [window, key] = parseRow(row);
+    for await (const [window, key] of rows.drain()) {
       if (open?.key !== key) {
         if (open !== undefined) await this.byKey.set(open.key, open.windows);
         open = { key, windows: [] };
