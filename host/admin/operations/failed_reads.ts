@@ -5,7 +5,7 @@
  * Invariant: without a usable catalogue, every failed read is a failure.
  */
 import type { Context, FileRecord, ObjectId, Recovery } from '../../archiver.js';
-import { ExpiredCopies, SpillTable, isFatal } from '../../archiver.js';
+import { ExpiredCopies, Rows, isFatal } from '../../archiver.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Site } from './site.js';
@@ -23,15 +23,14 @@ export interface BesideOwner {
 export class FailedReads implements AsyncDisposable {
   /** Whether a copy is bad, as opposed to unreadable for now. */
   hasBadCopy = false;
-  private readonly copies: SpillTable;
-  private hasCopies = false;
+  private readonly copies: Rows<[], ObjectId>;
   /** Of a small sample. */
   private readonly files: { record: FileRecord; text: string }[] = [];
 
   /** @param drill null if no other volume deletes copies */
   constructor(private readonly site: Site, private readonly ctx: Context,
     private readonly drill: BesideOwner | null) {
-    this.copies = new SpillTable(ctx.spill);
+    this.copies = new Rows(ctx.spill);
   }
 
   async addCopy({ target, key }: ObjectId, verdict: 'bad' | 'unreachable'): Promise<void> {
@@ -40,8 +39,7 @@ export class FailedReads implements AsyncDisposable {
       return;
     }
 
-    this.hasCopies = true;
-    await this.copies.add(JSON.stringify({ target, key }));
+    await this.copies.add([], { target, key });
   }
 
   addFile(record: FileRecord, text: string): void {
@@ -52,7 +50,7 @@ export class FailedReads implements AsyncDisposable {
   /** Reports the failures that have waited for the newest catalogue. */
   async finish(): Promise<void> {
     const { ctx, drill, site } = this;
-    if (drill === null || (!this.hasCopies && this.files.length === 0)) return;
+    if (drill === null || (this.copies.count === 0 && this.files.length === 0)) return;
 
     await drill.withTargets(async (recovery) => {
       await using newest = await recovery.load().catch((e: unknown) => {
@@ -76,8 +74,7 @@ export class FailedReads implements AsyncDisposable {
     const { report } = this.site;
     let excused = 0;
 
-    for await (const line of this.copies.drain()) {
-      const copy = JSON.parse(line) as ObjectId;
+    for await (const copy of this.copies.drain()) {
       const isExcused = await expired?.excuses(copy, (replacement, verdict) => {
         if (verdict !== 'good') this.reportCopy(replacement, verdict);
       });

@@ -305,7 +305,6 @@ Promise<EarlierFilter> {
 export interface FoundLedger {
   ledger: Ledger;
   inode: InodeLine;
-  part: ListedPart;
 }
 
 /** The newest line of each of these ledgers that names a copy. */
@@ -314,10 +313,10 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   const found = new Map<bigint, FoundLedger>();
   const wanted = [...ids].map((id) =>
     ({ id, inode: { ino: 0, crtime: 0n, links: [] }, path: Buffer.from(ledgerPath(id)) }));
-  const searched = await search(Lineage.eachOnce(store), wanted, o, ({ id }, { inode, part }) => {
+  const searched = await search(Lineage.eachOnce(store), wanted, o, ({ id }, { inode }) => {
     try {
       const ledger = decodeLedger(id, xattrMap(inode));
-      if (ledger.copies.length > 0) found.set(id, { ledger, inode, part });
+      if (ledger.copies.length > 0) found.set(id, { ledger, inode });
     } catch (e) {
       if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
     }

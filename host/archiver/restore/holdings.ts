@@ -17,8 +17,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { Gate, groupBy } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
-import type { SpillTable } from '../spill/spill_table.js';
-import { containerPrefix } from '../spill/spill_table.js';
+import type { Rows } from '../spill/rows.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
@@ -62,6 +61,8 @@ interface Listed extends ObjectId {
   size: number;
 }
 
+type Listing = Rows<[container: bigint, key: string], Listed>;
+
 interface Container extends Copies, Marked {
   id: bigint;
   listed: Listed[];
@@ -99,7 +100,7 @@ export class Holdings {
   private readonly pinned = new Map<bigint, Container>();
   /** By container: the offsets of the members that a file has had after their purge. */
   private readonly inUse = new Map<bigint, Set<number>>();
-  private readonly listings = new Map<string, Promise<SpillTable | null>>();
+  private readonly listings = new Map<string, Promise<Listing | null>>();
   private readonly up: Set<string>;
   private readonly searching = new Gate(1);
   private loads = 0;
@@ -380,19 +381,16 @@ export class Holdings {
     const listing = this.listings.get(`${target}:${prefix}`) ?? this.list(target, prefix);
     this.listings.set(`${target}:${prefix}`, listing);
     const objects: Listed[] = [];
-    for await (const line of (await listing)?.scan(containerPrefix(id)) ?? []) {
-      const [key, size] = JSON.parse(line) as [string, number];
-      objects.push({ target, key, size });
-    }
+    for await (const object of (await listing)?.under(id) ?? []) objects.push(object);
     return objects;
   }
 
-  private async list(name: string, prefix: string): Promise<SpillTable | null> {
-    const table = this.recovery.newTable();
+  private async list(name: string, prefix: string): Promise<Listing | null> {
+    const table: Listing = this.recovery.newRows();
     try {
       for await (const { key, size } of this.recovery.pool.get(name).io.list(prefix)) {
         const id = containerOfKey(key);
-        if (id !== null) await table.add(containerPrefix(id) + JSON.stringify([key, size]));
+        if (id !== null) await table.add([id, key], { target: name, key, size });
       }
     } catch (e) {
       if (failureOf(e) === null) throw e;

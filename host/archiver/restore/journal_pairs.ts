@@ -13,7 +13,7 @@ import { inBatches } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { hasData, recordsOf } from '../catalogue/records.js';
-import { Rows } from '../spill/rows.js';
+import type { Rows } from '../spill/rows.js';
 import { containerTimeMs } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
@@ -62,12 +62,12 @@ const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
  * Reports the restored files whose database or journal was written after their version. That is a
  * conflict if the file is known to have changed in between. Otherwise the pair can be valid.
  */
-export class RestoredPairs implements AsyncDisposable {
+export class RestoredPairs {
   private readonly files: Rows<[path: string], Row>;
 
   /** @param catalogueMs the time of the state that is restored */
   constructor(private readonly recovery: Recovery, private readonly catalogueMs: number) {
-    this.files = new Rows(recovery.spill);
+    this.files = recovery.newRows();
   }
 
   async add({ inode, newest }: Leaf, place: Place, oldMtime: bigint | undefined): Promise<void> {
@@ -101,10 +101,6 @@ export class RestoredPairs implements AsyncDisposable {
         }
       }
     }
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.files[Symbol.asyncDispose]();
   }
 
   private async *pairsIn(top: TreeDirectory): AsyncGenerator<Pair> {

@@ -66,14 +66,14 @@ interface Candidate {
   item: StoredItem;
 }
 
-export class MergedSteps implements AsyncDisposable {
+export class MergedSteps {
   private readonly candidates: Rows<[path: string, rank: string, origin: number], Candidate>;
   /** In the order of `Selection.steps`. */
   private readonly items: Rows<[order: string], StoredItem>;
 
   constructor(recovery: Recovery) {
-    this.candidates = new Rows(recovery.spill);
-    this.items = new Rows(recovery.spill);
+    this.candidates = recovery.newRows();
+    this.items = recovery.newRows();
   }
 
   /** @param steps of one batch, from the root */
@@ -126,10 +126,5 @@ export class MergedSteps implements AsyncDisposable {
       yield { kind: isDirectory(item) ? 'enter' : 'leaf', item };
     }
     for (const item of open.reverse()) yield { kind: 'leave', item };
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.candidates[Symbol.asyncDispose]();
-    await this.items[Symbol.asyncDispose]();
   }
 }

@@ -299,7 +299,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     recovery, snapshot, losses,
     { ...o.mount, fs, overwrite: o.overwrite, sources: lost, substitutes });
   const sources = listed === undefined ? o.sources : lost;
-  await using merged =
+  const merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
   const report = reportOf(recovery);
   const { removed, common } =
@@ -315,7 +315,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     new Holdings(recovery, [...purges, (id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   const volume = o.mount?.volume;
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
-  await using pairs = new RestoredPairs(recovery, snapshot.chain.head.timeMs);
+  const pairs = new RestoredPairs(recovery, snapshot.chain.head.timeMs);
   await syncTree(recovery, {
     top, volume, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => joined(listed?.renamed.steps(),

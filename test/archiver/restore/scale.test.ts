@@ -135,7 +135,7 @@ t.test('hard links, chosen versions, listings and ledgers spill to scratch space
   const { report, status } = await a.rebuild({ effects: { scratch, tuning: { spillChars: 300 } } });
   t.has({ status, older: report.olderCount, open: scratch.open, ...report.counts },
     { status: 0, older: 40, open: 0, files: 20, hard_links: 20, bytes: 20n });
-  t.strictSame(['{"names":', '"isOlder":', ' ["c/', '\t[["scoutfs.hide.arc.copy']
+  t.strictSame(['{"names":', '"isOlder":', '"key":"c/', '\t[["scoutfs.hide.arc.copy']
     .filter((text) => !scratch.text.includes(text)), []);
 });
 
