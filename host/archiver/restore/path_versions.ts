@@ -48,7 +48,8 @@ export interface PathVersion {
 
 /** What `restore` finds if it selects a part. */
 interface Found {
-  item: Item;
+  /** Most parts are never tried, and decoding the directories above the path takes time. */
+  item: () => Item;
   /** Equal for consecutive parts between which no line of a file has changed. */
   epoch: number;
 }
@@ -103,17 +104,19 @@ class Lister {
     for (const { from, to } of past.spans) {
       epoch++;
       for (const [i, listed] of history.parts.slice(from, to).entries()) {
+        const part = from + i;
         // A file without a copy gets the data of another line.
         if (await hasFiles(store, listed)) epoch++;
-        if (!history.hasChain(from + i)) continue;
+        if (!history.hasChain(part)) continue;
 
-        const [root, ...entries] = past.entriesAt(from + i);
-        const isAllowed = await access?.mayRestore(root?.inode ?? null, entries, listed.position);
-        if (isAllowed === false) continue;
+        if (access !== undefined) {
+          const [root, ...entries] = past.entriesAt(part);
+          if (!await access.mayRestore(root?.inode ?? null, entries, listed.position)) continue;
+        }
 
-        const item = namedItem(entries, listed.position);
+        const item = (): Item => namedItem(past.entriesAt(part).slice(1), listed.position);
         this.found.set(listed, { item, epoch });
-        this.later.announce(item.inode, listed.position, false);
+        this.later.announce(past.entryAt(part).inode, listed.position, false);
       }
     }
   }
@@ -133,7 +136,7 @@ class Lister {
       const found = head && this.found.get(head);
       if (head === undefined || found === undefined || tried.has(found.epoch)) continue;
       tried.add(found.epoch);
-      const leaf = await this.leafOf(found.item);
+      const leaf = await this.leafOf(found.item());
       if (leaf !== null) this.add(leaf, listed.timeMs, head.number);
       recovery.progress.update('checking versions', i + 1, parts.length, 'parts');
     }
