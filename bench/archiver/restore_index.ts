@@ -14,12 +14,15 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { encodeLine } from '../../host/archiver/catalogue/line.js';
 import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part.js';
+import { PurgeHistory } from '../../host/archiver/commands/purge/history.js';
 import { ContainerWriter } from '../../host/archiver/format/container.js';
 import { encodeCopy, ledgerDir, objectName } from '../../host/archiver/state/ledger.js';
 import type { Segment } from '../../host/archiver/state/record.js';
 import { encodeRecord, recordName } from '../../host/archiver/state/record.js';
 import { listVersions } from '../../host/archiver/restore/path_versions.js';
+import type { Recovery } from '../../host/archiver/restore/recovery.js';
 import { restore } from '../../host/archiver/restore/restore.js';
+import type { Context } from '../../host/archiver/store/context.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
 import { collect } from '../../host/archiver/targets/target.js';
 import { realRandom } from '../../host/env/random.js';
@@ -115,6 +118,19 @@ async function writeArchive(target: string, inodes: number): Promise<Cost> {
   return cost;
 }
 
+/** Only the step of `purge` that reads the catalogue. The others need a volume. */
+async function readForPurge({ store, spill }: Recovery, scratch: Scratch): Promise<void> {
+  const catalogue = {
+    retainedParts: () => Promise.resolve({ store, parts: store.parts, isComplete: true }),
+    skippingUnreadable: () => store,
+  };
+  const ctx = { catalogue, spill, now: Date.now, log: console, targets: { find: () => null },
+    stop: { check: () => undefined } };
+  await using history = new PurgeHistory(ctx as unknown as Context, DELETED_PATH);
+  await history.read(scratch);
+  if (!history.containers.has(CONTAINER)) throw new Error('purge has not found the file');
+}
+
 /** The child process. It prints its cost. */
 async function perform(what: string, target: string): Promise<void> {
   let [bytes, scratchBytes] = [0, 0];
@@ -139,6 +155,8 @@ async function perform(what: string, target: string): Promise<void> {
     names: DELETED_PATH.split('/').map((name) => Buffer.from(name)) };
   if (what === 'index') {
     await indexParts(recovery.store, scratch);
+  } else if (what === 'purge') {
+    await readForPurge(recovery, scratch);
   } else if (what === 'versions') {
     await listVersions(recovery, source, null);
   } else {
@@ -178,6 +196,7 @@ async function compare(sizes: readonly number[], dir: string): Promise<void> {
       Array.from({ length: ROUNDS }, () => sizes.map((n) => measure(what, targetOf(n))));
     for (const [i, n] of sizes.entries()) print(n, what, rounds.map((round) => round[i] as Cost));
   }
+  for (const n of sizes) print(n, 'purge, reading the catalogue', [measure('purge', targetOf(n))]);
   for (const n of sizes) {
     const parts = join(targetOf(n), 'n');
     const paths = fs.readdirSync(parts).map((name) => join(parts, name));
