@@ -7,10 +7,12 @@ import type { Effects } from '../../host/archiver.js';
 import {
   adoptArchive, forgetTarget, initArchive, readPolicy, rebuild, restore,
 } from '../../host/archiver.js';
+import { updateIndex } from '../../host/archiver/catalogue/index/indexer.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { nightly } from '../lib/mounted.js';
+import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { LockedBucket } from './locked_bucket.js';
 import {
@@ -18,6 +20,8 @@ import {
   sourceOf, staged,
 } from './purge_scene.js';
 import { killedAfter } from './purge_steps.js';
+import { EAGER_INDEX } from './restore/archive.js';
+import { tablesOn } from './restore/index_rig.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { stage } from './scene_steps.js';
 import { SimCluster } from './sim_cluster.js';
@@ -65,6 +69,39 @@ for (const [form, policy] of [['plain', TWO], ['encoded', ENCODED]] as const) {
     await runAfter(s, 0, 8, 31, 31);
     t.equal((await purged(s, 'x', false)).namesUntilMs, null);
     await assertErased(t, s);
+    t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
+  });
+}
+
+const INDEX_FAULTS: Record<string, (bytes: Buffer) => Buffer> = {
+  stale: (bytes) => bytes,
+  truncated: (bytes) => bytes.subarray(0, bytes.length >> 1),
+  // The footer stays intact, so the table still claims its parts.
+  corrupt: (bytes) => Buffer.from(bytes).fill(0, 0, 200),
+};
+
+for (const [fault, change] of Object.entries(INDEX_FAULTS)) {
+  void t.test(`a ${fault} index hides no version`, async (t) => {
+    const s = await Scene.start(TWO + ON_DEMAND);
+    await fill(s);
+    await s.with(({ effects: { random }, log, stop, catalogue }) => updateIndex(
+      { random, log, stop, catalogue, now: () => Number.MAX_SAFE_INTEGER, checkOwner: async () => undefined },
+      memoryScratch, false, EAGER_INDEX));
+    t.not(tablesOn(s.near).length, 0, 'there is an index');
+
+    // Only a part after the index relates the first version to the purged name.
+    s.mount.rename('x', 'renamed');
+    await s.once();
+    await s.mount.write('renamed', Buffer.concat([SECRET, SECRET]));
+    await s.once();
+    s.mount.unlink('renamed');
+    for (const target of [s.near, s.far]) {
+      for (const [key, object] of target.objects) {
+        if (tablesOn(target).includes(key)) object.bytes = change(object.bytes);
+      }
+    }
+
+    await assertErased(t, s, 'renamed');
     t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
   });
 }

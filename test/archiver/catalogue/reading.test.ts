@@ -146,6 +146,22 @@ t.test('the latest line counts, at any time', async (t) => {
   t.strictSame(paths.map((path) => states.get(path)?.part.id), [idOf(1), idOf(3), undefined]);
 });
 
+t.test('the history skips an invalid line, and returns a name to an earlier claim', async (t) => {
+  const store = await PartStore.list([targetWith({
+    1: part(1, [ROOT, line(10, FILE, [[1, 'a']])]),
+    2: part(2, [line(11, FILE, [[1, 'a']])]),
+    3: part(3, [line(11, FILE, [[1, 'b']])]),
+    4: part(4, ['{"ino":10,"mode":1}']),
+    5: part(5, [deleted(10)]),
+  })], ARCHIVE);
+  await using history =
+    await History.load(await Lineage.allTimelines(store), memoryScratch, { warn: () => undefined });
+
+  const spans = (await history.lookup([Buffer.from('a')]))?.spans;
+  t.strictSame(spans?.map(({ ino, from, to }) => [ino, from, to]), [[10, 0, 1], [11, 1, 2], [10, 2, 4]]);
+  t.notOk(history.isComplete);
+});
+
 t.test('a replay yields or reports each part, with its chain, branch and gap', async (t) => {
   // Part 3 is missing, 4 is an interim part, 6 follows a rebuild, and 7 is corrupt.
   const target = targetWith({ 1: part(1, []), 2: part(2, []), 4: part(4, []),

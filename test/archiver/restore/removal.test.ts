@@ -137,3 +137,14 @@ void t.test('a corrupt last part of a removal does not look like a pause', async
   await a.restore('d');
   t.strictSame(a.files(), { 'd/a': 'text', 'd/b': 'text', 'd/c': 'text' });
 });
+
+t.test('a directory that only an interim part has comes back with its files', async (t) => {
+  const a = new Archive(t);
+  const [f] = await a.pack([a.near], 'f');
+  a.part([]);
+  a.part([line(2, DIR, [[1, 'd']]), archived(3, [[2, 'f']], f)]);
+  a.part([], { previous: 1 });
+
+  await a.restore('d');
+  t.strictSame(a.files(), { 'd/f': 'f' });
+});
