@@ -16,7 +16,7 @@ import { DAY_MS, HOUR_MS } from '../../host/archiver/tuning.js';
 import { nightly } from '../lib/mounted.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { newestDump } from './forks/devices.js';
-import { hostOf } from './forks/host.js';
+import { hostOf } from './sim_host.js';
 import { KEEP_MS, realKit } from './forks/kit.js';
 import type { Effects } from './forks/process.js';
 import { runProcess } from './forks/process.js';

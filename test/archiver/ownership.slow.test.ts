@@ -106,7 +106,7 @@ void t.test('an interim owner deletes only its own, and the former one returns',
   await s.clock.advance(8 * DAY_MS);
   t.equal(await outlastKeep(s, heir), '');
   t.strictSame([before.filter((key) => !s.near.objects.has(key)), s.containers().length], [[], 1]);
-  t.match(await takeover(s), { isChanged: true, adopted: { status: 0, quarantined: 0 } });
+  t.match(await takeover(s), { isChanged: true, adoption: { status: 0, quarantined: 0 } });
   t.match((await s.once(heir.volume())).join(), /owns the archive/);
   t.strictSame([await outlastKeep(s, s.mount), await treeOf(s)], ['', tree]);
 });

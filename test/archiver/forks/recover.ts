@@ -17,7 +17,7 @@ import { checkStillUnused } from '../../../host/admin/recover/journal.js';
 import type { Repair } from '../../../host/admin/recover/repair_losses.js';
 import { orRefuse } from '../../../host/admin/recover/survey.js';
 import { backupSource, load, moveTo, newestDump, repairWithoutData } from './devices.js';
-import { hostOf } from './host.js';
+import { hostOf } from '../sim_host.js';
 import { realKit } from './kit.js';
 import type { Effects, Outcome } from './process.js';
 import { runProcess } from './process.js';

@@ -10,13 +10,11 @@ import { Part, PartBuilder, parsePartKey } from '../../../host/archiver/catalogu
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { errnoError } from '../../../host/observe/errors.js';
-import { memoryScratch } from '../catalogue/oracle.js';
-import { hostOf } from '../forks/host.js';
-import type { Effects } from '../forks/process.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
+import { hostOf } from '../sim_host.js';
 import { loadDump, simRoot } from '../sim_tree.js';
 import { adoptIn, archive, command, put, rebuildIn, withKills } from './site.js';
 
@@ -244,8 +242,7 @@ void t.test('the report of a repair brings lost rules back, and keeps newer ones
     for await (const loss of readLosses(`${t.testdir({ report })}/report`)) losses.push(loss);
     const listed = { async *[Symbol.asyncIterator]() { yield* losses; } };
 
-    const effects = { ...s.effects(), scratch: memoryScratch, err: () => undefined };
-    await s.clock.until(restoreLosses(hostOf(effects as unknown as Effects), listed, {}));
+    await s.clock.until(restoreLosses(hostOf(s.effects()), listed, {}));
   };
   setRules(s.mount, limit(2, 5));
 

@@ -76,7 +76,7 @@ for (const [theirs, ours] of [[1, 1], [2, 4], [5, 1], [2, 12]] as const) {
 
 void t.test('takeover reports a diverged history behind the newest parts', async (t) => {
   const { s, heir } = await diverge(1, 12);
-  t.match(await takeover(s, heir.volume()), { isChanged: true, adopted: { status: 1 } });
+  t.match(await takeover(s, heir.volume()), { isChanged: true, adoption: { status: 1 } });
 });
 
 void t.test('a dump of the rebuilt volume still rolls forward to its own history', async (t) => {

@@ -1,12 +1,12 @@
-/** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
+/** `restore`, `rebuild` and `adopt` as whole commands, on the mounts of a `Scene`. */
+import { adoptVolume } from '../../../host/admin/operations/adopt.js';
+import type { ArchiveHost } from '../../../host/admin/operations/host.js';
+import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
+import { restoreFiles, withStoredTargets } from '../../../host/admin/operations/restore.js';
+import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import type { AdoptOptions, Adopted } from '../../../host/archiver/recovery/adopt.js';
-import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
-import { discardTips } from '../../../host/archiver/recovery/open_tips.js';
-import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
-import { takeOverArchive } from '../../../host/archiver/recovery/takeover.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
-import { restore } from '../../../host/archiver/restore/restore.js';
 import { splitPath } from '../../../host/archiver/restore/tree.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import type { Context } from '../../../host/archiver/store/context.js';
@@ -14,7 +14,8 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import type { Scene } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, contentsOf, countBlocks, isFile } from '../sim_cluster.js';
-import { simFileSystem, simRoot } from '../sim_tree.js';
+import { discardAll, hostOf, listenersOf } from '../sim_host.js';
+import { simFileSystem } from '../sim_tree.js';
 import type { SimVolume } from '../sim_volume.js';
 
 const KILLED = 'killed';
@@ -31,6 +32,25 @@ export interface Options {
   err?: (line: string) => void;
 }
 
+function killable<T>(volume: SimVolume, o: Options, run: () => Promise<T>): Promise<T> {
+  let calls = 0;
+  const killed = new Promise<never>((_, reject) => {
+    volume.onStep ??= () => {
+      if (++calls !== o.killAt && o.killIf?.() !== true) return;
+      volume.kill();
+      reject(new Error(KILLED));
+    };
+  });
+  return Promise.race([run(), killed]);
+}
+
+/** Runs one of the product's operations. */
+function operation<T>(s: Scene, volume: SimVolume, o: Options,
+  run: (host: ArchiveHost) => Promise<T>): Promise<T> {
+  return s.clock.until(killable(volume, o, () => run(hostOf(s.effects(volume), o.err))));
+}
+
+/** For a test of single steps of a command. */
 export function command<T>(s: Scene, o: Options,
   run: (recovery: Recovery, ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
   const { volume = s.mount.volume(), atMs, allowGaps = false, err = () => undefined } = o;
@@ -38,51 +58,47 @@ export function command<T>(s: Scene, o: Options,
     await using recovery = await Recovery.open(
       { ...ctx.effects, scratch: memoryScratch, err }, ctx.policy, ctx.archive.id,
       { atMs, allowGaps });
-    let calls = 0;
-    const killed = new Promise<never>((_, reject) => {
-      volume.onStep ??= () => {
-        if (++calls !== o.killAt && o.killIf?.() !== true) return;
-        volume.kill();
-        reject(new Error(KILLED));
-      };
-    });
-    return await Promise.race([run(recovery, ctx, volume), killed]);
+    return await killable(volume, o, () => run(recovery, ctx, volume));
   }, volume);
 }
 
 export function restoreIn(s: Scene, path: string,
   o: Options & { overwrite?: boolean; released?: boolean } = {}): Promise<Restored> {
-  return command(s, o, (recovery, ctx, volume) => restore(recovery, {
-    sources: [{ shown: path, names: splitPath(Buffer.from(path)), existing: 0 }], isList: false,
-    to: undefined, overwrite: o.overwrite ?? false, released: o.released === true ? ctx : undefined,
-    mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
-  }));
+  const { volume = s.mount.volume(), atMs, allowGaps = false, overwrite = false } = o;
+  const sources = [{ shown: path, names: splitPath(Buffer.from(path)), existing: 0 }];
+
+  return operation(s, volume, o, (host) =>
+    withStoredTargets(host, { atMs, allowGaps }, (recovery, written) => restoreFiles(recovery, {
+      sources, isList: false, to: undefined, overwrite,
+      released: o.released === true ? host.effects() : undefined,
+      mount: { volume, path: '/', written }, fileSystem: simFileSystem(volume),
+    })));
 }
 
 /** `named` has `KIND PATH` for everything that the command prints about a file. */
-export function adoptIn(s: Scene, mount: SimMount,
-  o: Options & Pick<AdoptOptions, 'rollForward' | 'isJustLoaded' | 'repairLosses'> = {}):
+export async function adoptIn(s: Scene, mount: SimMount, o: Omit<Options, 'atMs' | 'volume'> &
+  Pick<AdoptOptions, 'rollForward' | 'isJustLoaded' | 'repairLosses'> = {}):
 Promise<Adopted & { named: string[] }> {
+  const { rollForward = false, allowGaps = false, isJustLoaded = false, repairLosses } = o;
   const named: string[] = [];
-  return command(s, { ...o, volume: mount.volume() }, async (recovery, ctx, volume) => ({
-    ...await adoptArchive(ctx, recovery, {
-      root: simRoot(volume), rollForward: o.rollForward ?? false,
-      allowGaps: o.allowGaps ?? false, isJustLoaded: o.isJustLoaded ?? false,
-      repairLosses: o.repairLosses,
-      onLoss: (ino) => { named.push(`lost ${mount.cluster.pathsOf(ino).join()}`); },
-      onNewer: ({ kind, path }) => named.push(`${kind} ${path.toString()}`),
-      onSuspect: ({ outcome, path }) => named.push(`${outcome} ${path.toString()}`),
-    }), named: named.sort(),
-  }));
+  const listeners = listenersOf((path, what) => named.push(`${what} ${path.toString()}`));
+
+  const adopted = await operation(s, mount.volume(), o, (host) =>
+    adoptVolume(host, null, { rollForward, allowGaps, isJustLoaded, repairLosses }, listeners));
+  return { ...adopted, named: named.sort() };
 }
 
 /** Rebuilds a new volume from the targets. */
-export function rebuildIn(s: Scene, o: Pick<Options, 'atMs' | 'err'> = {}):
+export async function rebuildIn(s: Scene, o: Pick<Options, 'atMs' | 'allowGaps' | 'err'> = {}):
 Promise<{ mount: SimMount; status: number; missingCopies: number }> {
+  const { atMs, allowGaps = false } = o;
   const mount = new SimCluster(s.clock, 2n).mount();
-  const volume = mount.volume();
-  return command(s, o, async (recovery, { policyText }) =>
-    ({ ...await rebuild(recovery, volume, policyText, simRoot(volume)), mount }));
+  const file =
+    await s.with(async (ctx) => ({ policy: ctx.policy, text: ctx.policyText, kit: null }));
+
+  const rebuilt =
+    await operation(s, mount.volume(), o, (host) => rebuildVolume(host, file, { atMs, allowGaps }));
+  return { ...rebuilt, mount };
 }
 
 /** Runs the agent once, with a second on either side. @returns a time that selects its part */
@@ -155,14 +171,10 @@ Promise<number> {
 
 /** `recover --discard` @returns the paths that it has listed */
 export function discard(s: Scene, mount = s.mount, confirm = true): Promise<string[]> {
-  return command(s, { volume: mount.volume() }, async (recovery, ctx) => {
-    const paths: string[] = [];
-    await discardTips(ctx, recovery, { confirm, onFile: (path) => paths.push(path.toString()) });
-    return paths.sort();
-  });
+  return operation(s, mount.volume(), {}, (host) => discardAll(host, confirm));
 }
 
 export function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
-  return command(s, { volume }, (recovery, ctx) =>
-    takeOverArchive(ctx, recovery, { root: simRoot(volume), force, onLoss: () => undefined }));
+  return operation(s, volume, {},
+    (host) => takeOverVolume(host, { force, allowGaps: false }, listenersOf()));
 }

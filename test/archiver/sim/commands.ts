@@ -2,20 +2,17 @@
  * The commands of `scoutfs archive` on a simulated volume, reduced to what they tell their user.
  * The manager's own code makes every decision. Paths have one character per byte.
  */
-import assert from 'node:assert';
-import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
-import { discardTips } from '../../../host/archiver/recovery/open_tips.js';
+import { adoptVolume } from '../../../host/admin/operations/adopt.js';
+import type { ArchiveHost } from '../../../host/admin/operations/host.js';
+import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
+import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import {
   checkPolicyChange, forgetTarget, newTargets, storePolicy,
 } from '../../../host/archiver/commands/setup.js';
 import { StatusReader } from '../../../host/archiver/commands/status.js';
-import { takeOverArchive } from '../../../host/archiver/recovery/takeover.js';
-import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
-import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import type { Effects, Mode } from '../../../host/archiver/store/context.js';
-import type { Policy } from '../../../host/archiver/policy/policy.js';
 import type { Side } from '../../../host/archiver/commands/resolve.js';
 import type { ArchiveStatus } from '../../../host/archiver/commands/status.js';
 import { Context } from '../../../host/archiver/store/context.js';
@@ -24,12 +21,12 @@ import { copiesOn, verifyCopy } from '../../../host/archiver/store/verify.js';
 import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { SimClock } from '../../lib/simclock.js';
-import { memoryScratch } from '../catalogue/oracle.js';
 import type { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
-import { loadDump, simRoot, simRootOf } from '../sim_tree.js';
-import { SimVolume } from '../sim_volume.js';
+import { discardAll, hostOf, listenersOf } from '../sim_host.js';
+import { loadDump } from '../sim_tree.js';
+import type { SimVolume } from '../sim_volume.js';
 import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
 import { userFiles } from './history.js';
@@ -38,6 +35,13 @@ import type { Site } from './site.js';
 /** About the number of changes that `adopt --roll-forward` makes. */
 const ADOPT_CHANGES = 400;
 const CHANGE = /^(set|remove|link|rename|unlink|mkdir|create|ch|sync)/;
+/** The warnings with which `--allow-gaps` continues. */
+const GAP_WARNINGS = [
+  /^warning: catalogue part [\d, ]+ is missing or corrupt on all reachable targets(;|$)/,
+  /^warning: \d+ catalogue lines are invalid(;|$)/,
+  /^warning: the first scan of the volume had not finished$/,
+];
+const COMMAND_LIMIT_MS = 600_000;
 
 /** Of `rebuild` and `adopt`. */
 export interface Outcome {
@@ -46,6 +50,8 @@ export interface Outcome {
   named: string[];
   /** The files that it has listed as older. */
   older: string[];
+  /** After `adopt`, which has no `--consistent`: the files that it has listed as inconsistent. */
+  inconsistent?: string[];
   /** After `adopt`: the files for which `status` shows a conflict. */
   conflicts?: bigint[];
   /** The number of the newest part that it has used. */
@@ -65,6 +71,10 @@ export interface Recovered extends Outcome {
 
 function pathsOf(files: readonly { path: string }[]): string[] {
   return files.map(({ path }) => encodePath(path).toString('latin1'));
+}
+
+function hasGaps(lines: readonly string[]): boolean {
+  return lines.some((line) => GAP_WARNINGS.some((warning) => warning.test(line)));
 }
 
 export class Commands {
@@ -143,26 +153,19 @@ export class Commands {
 
   /** `adopt` on the owner, which restores lost ledgers at once. */
   async restoreLedgers(): Promise<void> {
-    await this.run(async (ctx) => {
-      await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
-      return await adoptArchive(ctx, recovery,
-        { root: simRootOf(ctx), onLoss: () => undefined });
-    });
+    await this.operation((host) =>
+      adoptVolume(host, null, { allowGaps: false, rollForward: false }, listenersOf()));
   }
 
   /** `takeover --force`, with `--allow-gaps` only if a target is lost for good, and a discard. */
   takeover(): Promise<void> {
-    const { site } = this;
-    return this.run(async (ctx) => {
-      await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
-      assert(ctx.effects.volume instanceof SimVolume);
-      await takeOverArchive(ctx, recovery, {
-        force: true, root: simRoot(ctx.effects.volume), onLoss: () => undefined,
-        allowGaps: site.survivors.length < ctx.policy.targets.length,
-      });
+    const { survivors, history } = this.site;
+    const allowGaps = survivors.length < history.layout.targets.length;
 
+    return this.operation(async (host) => {
+      await takeOverVolume(host, { force: true, allowGaps }, listenersOf());
       // A rebuild from a catalogue with gaps leaves its tip open.
-      await discardTips(ctx, recovery, { confirm: true, onFile: () => undefined });
+      await discardAll(host);
     });
   }
 
@@ -172,14 +175,14 @@ export class Commands {
    * @returns the message if it refuses
    */
   rebuild(layout: Layout): Promise<Recovered | string> {
-    const { policy, text } = this.site.policy(layout);
+    const file = { ...this.site.policy(layout), kit: null };
     const fsid = this.site.cluster.fsid + 1n;
-    return this.recover((clock) => new SimCluster(clock, fsid), async (effects, mount) => {
-      await using recovery = await this.openRecovery(effects, policy, null);
-      const { status, report, chain } = await rebuild(recovery, effects.volume, text,
-        simRoot(mount.volume()));
+    return this.recover((clock) => new SimCluster(clock, fsid), async (effects) => {
+      const lines: string[] = [];
+      const { status, report, chain } = await rebuildVolume(this.host(effects, lines), file,
+        { allowGaps: true, onlyConsistent: true });
       return { status, named: pathsOf(report.problems), older: pathsOf(report.older),
-        part: chain.head.number, hasGaps: recovery.doubts.has('gaps') };
+        part: chain.head.number, hasGaps: hasGaps(lines) };
     });
   }
 
@@ -209,32 +212,37 @@ export class Commands {
 
   private async adoptOnce(effects: Effects & { volume: SimVolume }, rollForward: boolean):
   Promise<Outcome> {
-    const { volume } = effects;
-    await using ctx = await Context.open(effects);
-    await using recovery = await this.openRecovery(effects, ctx.policy, ctx.archive.id);
+    const lines: string[] = [];
+    const host = this.host(effects, lines);
     const [named, replaced]: [string[], string[]] = [[], []];
-    const { status, chain, rolledForward } = await adoptArchive(ctx, recovery, {
-      allowGaps: true, root: simRoot(volume), rollForward,
-      onSuspect: ({ outcome, path }) => {
-        (outcome === 'replaced' ? replaced : named).push(path.toString('latin1'));
-      },
-      onLoss: (ino) => { named.push(...volume.mount.cluster.pathsOf(ino)); },
+    const listeners = listenersOf((path, what) => {
+      (what === 'replaced' ? replaced : named).push(path.toString('latin1'));
     });
-    volume.onStep = null;
+
+    const { status, chain, rolledForward } = await adoptVolume(host, null,
+      { allowGaps: true, rollForward }, { ...listeners, onNewer: () => undefined });
+    effects.volume.onStep = null;
     // The simulation continues with the dump's tree.
-    if (!rollForward) await discardTips(ctx, recovery, { confirm: true, onFile: () => undefined });
-    const { problems = [], older = [] } = rolledForward?.report ?? {};
+    if (!rollForward) await discardAll(host);
+
+    await using ctx = await Context.open(effects);
     const { conflicts } = await new StatusReader(ctx).read({ examplesMax: 1000 });
+    const { problems = [], older = [], inconsistent = [] } = rolledForward?.report ?? {};
     return { status, named: [...named, ...pathsOf(problems)],
       older: [...replaced, ...pathsOf(older)],
-      part: chain?.head.number ?? 0, hasGaps: recovery.doubts.has('gaps'),
+      inconsistent: pathsOf(inconsistent.map((path) => ({ path }))),
+      part: chain?.head.number ?? 0, hasGaps: hasGaps(lines),
       conflicts: conflicts.examples.map(({ ino }) => ino) };
   }
 
-  private openRecovery(effects: Effects, policy: Policy, id: string | null): Promise<Recovery> {
-    const err = (line: string): void => { this.site.trace(`  ${JSON.stringify(line)}`); };
-    return Recovery.open({ ...effects, scratch: memoryScratch, err }, policy, id,
-      { allowGaps: true, onlyConsistent: true });
+  /** @param lines gets standard error */
+  private host(effects: Effects, lines: string[] = []): ArchiveHost {
+    const host = hostOf(effects, (line) => {
+      this.site.trace(`  ${JSON.stringify(line)}`);
+      lines.push(line);
+    });
+    // An oracle watches the log of these effects.
+    return { ...host, effects: () => effects };
   }
 
   private async recover(makeVolume: (clock: SimClock) => SimCluster,
@@ -267,6 +275,11 @@ export class Commands {
     return this.run((ctx) => FileCommands.run(ctx, work));
   }
 
+  /** Runs one of the product's operations while the site's time passes. */
+  private operation<T>(run: (host: ArchiveHost) => Promise<T>): Promise<T> {
+    return this.site.clock.until(run(this.host(this.effects())), COMMAND_LIMIT_MS);
+  }
+
   /** Runs a command while the site's time passes. */
   private run<T>(command: (ctx: Context) => Promise<T>, mode: Mode = 'command'): Promise<T> {
     const { site } = this;
@@ -274,6 +287,6 @@ export class Commands {
     return site.clock.until((async () => {
       await using ctx = await Context.open(effects, { mode });
       return await command(ctx);
-    })(), 600_000);
+    })(), COMMAND_LIMIT_MS);
   }
 }

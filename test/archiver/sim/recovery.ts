@@ -72,7 +72,8 @@ class Comparison {
     const readable = nodes.filter((node) => countBlocks(node, 'offline') === 0);
     const links = lineage.flatMap((each) => since(each.attributes, fromMs).flatMap((a) => a.links));
     // An earlier version can also come back in the place of another file that took its name.
-    const flaws = readable.filter((node) => versions.some((v) => isOf(v, node)))
+    const flaws = readable
+      .filter((node) => versions.some((v) => isOf(v, node)) || this.isTorn(node))
       .map((node) => this.wrongAttributes(node, fromMs, lineage.length > 1 ? links : []));
     if (flaws.includes(null)) return;
     const isNamed =
@@ -123,6 +124,7 @@ class Comparison {
       : [...history.entries.values()].flatMap((e) => e.versions.filter((v) => isOf(v, node)));
     const version = candidates.find(({ data }) => data.mtimeNs === node.mtimeNs) ?? candidates[0];
     if (version === undefined) {
+      if (this.isTorn(node)) return;
       this.fail('recovery', `returns ${nameOf(entry)} with contents that it never had`);
     } else if (!includes(version.data.good, blocksOf(node))) {
       // `resolve --keep disk` makes them a version of their own.
@@ -135,6 +137,12 @@ class Comparison {
     } else if (own.length > 0) {
       this.returned.set(entry, own[0] as Version);
     }
+  }
+
+  /** Its copy mixes several versions, and the command has said that it may. */
+  private isTorn(node: SimNode): boolean {
+    return this.isIn(this.result.inconsistent ?? [], node) &&
+      !this.site.history.of(node).versions.some((version) => isOf(version, node));
   }
 
   /** Limit 2: a copy is corrupt, and the targets have no other. */

@@ -1,9 +1,15 @@
 /**
  * The commands of `scoutfs archive` on one simulated host, reduced to what they tell their user.
- * Each method makes the calls of its file in `host/cli/archive`, and throws if the command refuses.
+ * Each method runs the product's operation, or makes the calls of its file in `host/cli/archive`.
+ * It throws if the command refuses.
  *
  * Invariant: no other file of this simulation runs code of the archive manager.
  */
+import type { AdoptListeners } from '../../../host/admin/operations/adopt.js';
+import { adoptVolume } from '../../../host/admin/operations/adopt.js';
+import { initVolume } from '../../../host/admin/operations/init.js';
+import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
+import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import * as archiver from '../../../host/archiver.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
@@ -18,7 +24,8 @@ import { KEYS, syncCodec } from '../codec_rig.js';
 import { decodedContainers, killedAfter } from '../purge_steps.js';
 import { userFiles } from '../sim/history.js';
 import { SimCluster, contentsOf } from '../sim_cluster.js';
-import { simFileSystem, simRoot } from '../sim_tree.js';
+import { discardAll, hostOf, listenersOf } from '../sim_host.js';
+import { simFileSystem } from '../sim_tree.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { Host, Settings, Site, Storage, TargetEntry } from './site.js';
 
@@ -76,7 +83,7 @@ export class Product {
 
   async init(): Promise<void> {
     await this.process('init', (effects) =>
-      archiver.initArchive(effects, policyFile(this.site.settings)));
+      initVolume(hostOf(effects), policyFile(this.site.settings)));
   }
 
   /** `policy FILE [--confirm]` */
@@ -230,27 +237,25 @@ export class Product {
   }
 
   /** `rebuild [--drill]` */
-  rebuild(isDrill = false): Promise<void> {
-    const { policy, text } = policyFile(this.site.settings);
-    return this.process(`rebuild${isDrill ? ' --drill' : ''}`, async (effects) => {
-      await using recovery = await Recovery.open(effects, policy, null);
-      await archiver.rebuild(recovery, effects.volume, text, simRoot(effects.volume),
-        { drill: isDrill });
-    });
+  async rebuild(drill = false): Promise<void> {
+    const file = { ...policyFile(this.site.settings), kit: null };
+    await this.process(`rebuild${drill ? ' --drill' : ''}`,
+      (effects) => rebuildVolume(hostOf(effects), file, { drill }));
   }
 
   /** `adopt [--roll-forward]` @returns the paths that it has named */
-  adopt(rollForward: boolean): Promise<Set<string>> {
-    return this.adopting(`adopt${rollForward ? ' --roll-forward' : ''}`,
-      (ctx, recovery, o) => archiver.adoptArchive(ctx, recovery, { ...o, rollForward }));
+  async adopt(rollForward: boolean): Promise<Set<string>> {
+    const named = new Set<string>();
+    await this.process(`adopt${rollForward ? ' --roll-forward' : ''}`, (effects) =>
+      adoptVolume(hostOf(effects), null, { rollForward, allowGaps: false }, this.tracing(named)));
+    return named;
   }
 
   /** `takeover [--force]`, and `recover --discard` for what the volume lacks. */
   async takeover(force = false): Promise<void> {
-    await this.adopting(`takeover${force ? ' --force' : ''}`,
-      (ctx, recovery, o) => archiver.takeOverArchive(ctx, recovery, { ...o, force }));
-    await this.adopting('recover --discard', (ctx, recovery) =>
-      archiver.discardTips(ctx, recovery, { confirm: true, onFile: () => undefined }));
+    await this.process(`takeover${force ? ' --force' : ''}`, (effects) =>
+      takeOverVolume(hostOf(effects), { force, allowGaps: false }, this.tracing()));
+    await this.process('recover --discard', (effects) => discardAll(hostOf(effects)));
   }
 
   /** `resolve --keep disk` for those of the files that `adopt` could not verify. */
@@ -297,23 +302,11 @@ export class Product {
     }) ?? [];
   }
 
-  /** @returns the paths that the command has named */
-  private adopting(line: string,
-    work: (...args: Parameters<typeof archiver.adoptArchive>) => Promise<unknown>):
-  Promise<Set<string>> {
-    return this.process(line, async (effects) => {
-      await using ctx = await Context.open(effects);
-      await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
-      const named = new Set<string>();
-      const name = (path: string, what: string): void => {
-        effects.err(`${path}: ${what}`);
-        named.add(path);
-      };
-      await work(ctx, recovery, { root: simRoot(effects.volume),
-        onLoss: (ino, reason) => { name(this.host.cluster.pathsOf(ino)[0] ?? '', reason); },
-        onNewer: ({ path, kind }) => { name(path.toString('latin1'), kind); },
-        onSuspect: ({ path, outcome }) => { name(path.toString('latin1'), outcome); } });
-      return named;
+  /** @param named gets the paths that the command names */
+  private tracing(named?: Set<string>): AdoptListeners {
+    return listenersOf((path, what) => {
+      this.site.trace(`  ${path.toString('latin1')}: ${what}`);
+      named?.add(path.toString('latin1'));
     });
   }
 
