@@ -10,11 +10,12 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
-import { columns } from '../archive/volume.js';
 import { failOnSignal } from '../archiver/tools.js';
 import { Ext4Subject, ScoutfsSubject, commandsOf } from '../macro/subjects.js';
+import type { Cost } from '../measure.js';
+import { measure } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
+import { columns, fail } from '../output.js';
 import { median } from '../values.js';
 import type { Workload } from './workloads.js';
 import { WORKLOADS } from './workloads.js';
@@ -33,12 +34,6 @@ Needs root, ${PROGRAMS.join(', ')}. A ! marks a cost that more than doubles.
   rounds: { type: 'string', default: '3' }, scale: { type: 'string', default: '10' },
 });
 
-interface Cost {
-  elapsedUs: number;
-  daemonUs: number;
-  requests: number;
-}
-
 interface Sample {
   step: string;
   dir: string;
@@ -50,21 +45,6 @@ function bash(script: string, cwd: string): void {
   const { status, stderr } = spawnSync('bash', ['-e', '-o', 'pipefail', '-c', script],
     { cwd, encoding: 'utf8', stdio: ['ignore', 'ignore', 'pipe'] });
   if (status !== 0) throw new Error(`failed in ${cwd}: ${script}\n${stderr.trim()}`);
-}
-
-function measure(rig: Rig, ops: number, work: () => void): Cost {
-  const requests = (): number =>
-    Object.values(rig.counters().requests).reduce((sum, n) => sum + n, 0);
-  const pid = rig.daemonPid;
-  const [requestsBefore, beforeNs, beforeMs] = [requests(), allThreadsNs(pid), performance.now()];
-
-  work();
-
-  return {
-    elapsedUs: (performance.now() - beforeMs) * 1000 / ops,
-    daemonUs: (allThreadsNs(pid) - beforeNs) / 1000 / ops,
-    requests: (requests() - requestsBefore) / ops,
-  };
 }
 
 function run(rig: Rig, dir: string, scale: number, { steps, cleanup = '' }: Workload): Sample[] {
@@ -146,7 +126,4 @@ for (const missing of [skipWithoutFuse(), ...PROGRAMS.map(skipWithout)]) {
   if (missing !== false) refuse(missing);
 }
 failOnSignal();
-await main().catch((e: unknown) => {
-  process.stderr.write(`bench: ${e instanceof Error ? e.message : String(e)}\n`);
-  process.exitCode = 1;
-});
+await main().catch(fail);

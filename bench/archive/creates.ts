@@ -14,10 +14,11 @@ import { join } from 'node:path';
 import type { Rig } from '../../test/lib/mounted.js';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
 import { tempDir } from '../../test/lib/shared.js';
+import { allThreadsNs } from '../measure.js';
 import { optionsOf } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
+import { columns, fail } from '../output.js';
 import { median } from '../values.js';
-import { PER_DIR, columns, mountVolume } from './volume.js';
+import { PER_DIR, mountVolume } from './volume.js';
 
 const FILES_PER_ROUND = 500;
 /** Warm-up rounds, for JIT compilation and the first block reads. */
@@ -101,9 +102,5 @@ async function main(): Promise<void> {
 }
 
 const missing = skipWithoutFuse();
-if (missing === false) {
-  await main();
-} else {
-  process.stderr.write(`bench: ${missing}\n`);
-  process.exitCode = 1;
-}
+if (missing === false) await main();
+else fail(missing);

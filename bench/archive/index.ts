@@ -15,9 +15,10 @@ import { join } from 'node:path';
 import type { Rig } from '../../test/lib/mounted.js';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir, tempDir } from '../../test/lib/shared.js';
+import { allThreadsNs } from '../measure.js';
 import { optionsOf } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
-import { TAGGED_FILES, columns, mountVolume } from './volume.js';
+import { columns, fail } from '../output.js';
+import { TAGGED_FILES, mountVolume } from './volume.js';
 
 const CHANGES = 1000;
 /** Warm-up runs of each query. */
@@ -113,10 +114,6 @@ class Volume {
   }
 }
 
-function log(line: string): void {
-  process.stderr.write(`${line}\n`);
-}
-
 function table(volumes: readonly Volume[]): string {
   const head = ['query', 'files', 'ms', 'ratio', 'cpu ms', 'inodes/s', 'first ms'];
   const rows = QUERIES.flatMap((query) => volumes.map((v, i) => {
@@ -153,9 +150,5 @@ async function main(): Promise<void> {
 }
 
 const missing = skipWithoutFuse();
-if (missing === false) {
-  await main();
-} else {
-  log(`bench: ${missing}`);
-  process.exitCode = 1;
-}
+if (missing === false) await main();
+else fail(missing);

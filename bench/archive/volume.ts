@@ -87,10 +87,3 @@ export async function mountVolume(files: number, kept: string): Promise<Rig> {
     throw e;
   }
 }
-
-/** Formats a table: the first column left-aligned, the others right-aligned. */
-export function columns(rows: readonly (readonly string[])[]): string {
-  const widths = rows[0]?.map((_, i) => Math.max(...rows.map((r) => r[i]?.length ?? 0))) ?? [];
-  return rows.map((r) => r.map((c, i) =>
-    (i === 0 ? c.padEnd(widths[i] ?? 0) : c.padStart(widths[i] ?? 0))).join('  ')).join('\n');
-}

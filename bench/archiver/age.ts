@@ -56,8 +56,9 @@ import { BATCH_CHANGES_MAX } from '../../host/fs/batch/format.js';
 import { makeLog } from '../../host/observe/log.js';
 import { forEachLimit, inBatches } from '../../host/util/async.js';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
-import { columns } from '../archive/volume.js';
+import { asyncDurationMs } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
+import { columns } from '../output.js';
 import { median } from '../values.js';
 import { SMALL_BYTES, Site, failOnSignal } from './tools.js';
 
@@ -345,9 +346,7 @@ failOnSignal();
 const archives = opts.sizes.split(',').map((size) => new Archive(Number(size)));
 try {
   for (const archive of archives) {
-    const startMs = performance.now();
-    await archive.create();
-    const seconds = Math.round((performance.now() - startMs) / 1000);
+    const seconds = Math.round(await asyncDurationMs(() => archive.create()) / 1000);
     console.error(`setup of ${archive.size}: ${seconds} s`);
   }
   await inTurns(archives, WARMUP_ROUNDS, (archive) => archive.writeAndDelete());

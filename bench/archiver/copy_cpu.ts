@@ -11,8 +11,8 @@ import * as fs from 'node:fs';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
 import { programPath } from '../../test/lib/shared.js';
 import { buildRelease, skipWithoutCommit } from '../../test/release/build.js';
-import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
+import { columns } from '../output.js';
 import { median } from '../values.js';
 import { MIB, Site, failOnSignal } from './tools.js';
 

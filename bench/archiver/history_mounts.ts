@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MOCK_KEY_ID, MOCK_SECRET, MockS3 } from '../../test/archiver/mock_s3.js';
 import { programPath } from '../../test/lib/shared.js';
+import { asyncDurationMs } from '../measure.js';
 import { MIB, finished } from './tools.js';
 
 const S3_PAGE_KEYS = 1000;
@@ -66,10 +67,8 @@ export class Bucket implements Disposable {
 
   async measure(work: () => Promise<void>): Promise<Usage> {
     [this.requests, this.bytes] = [0, 0];
-    const startMs = performance.now();
-    await work();
-    return { requests: this.requests, fetchedMib: this.bytes / MIB,
-      ms: performance.now() - startMs, peakMib: NaN };
+    const ms = await asyncDurationMs(work);
+    return { requests: this.requests, fetchedMib: this.bytes / MIB, ms, peakMib: NaN };
   }
 
   [Symbol.dispose](): void {

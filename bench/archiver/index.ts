@@ -32,9 +32,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Garage } from '../../test/lib/garage.js';
 import { skipWithoutGarage, startGarage } from '../../test/lib/garage.js';
 import { skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
-import { columns } from '../archive/volume.js';
+import { allThreadsNs, durationMs } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
+import { columns, log } from '../output.js';
 import { median } from '../values.js';
 import type { Round, Times } from './restic.js';
 import { resticRound } from './restic.js';
@@ -74,10 +74,6 @@ const STAT_STRIDE = 7919;
 const FIRST_PASSES = 2;
 
 const rows = [['measurement', 'scoutfs', 'reference', 'ratio', 'goal', '']];
-
-function log(line: string): void {
-  process.stderr.write(`${line}\n`);
-}
 
 function count(n: number): string {
   return Math.round(n).toLocaleString('en');
@@ -227,9 +223,7 @@ async function stall(): Promise<void> {
     const samplesMs: number[] = [];
     for (let nr = 0; isCopying; nr++) {
       await sleep(STAT_PAUSE_MS);
-      const startMs = performance.now();
-      fs.statSync(site.smallFile(nr * STAT_STRIDE % files));
-      samplesMs.push(performance.now() - startMs);
+      samplesMs.push(durationMs(() => fs.statSync(site.smallFile(nr * STAT_STRIDE % files))));
     }
     await copy;
     samplesMs.sort((a, b) => a - b);

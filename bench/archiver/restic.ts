@@ -6,7 +6,7 @@
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { allThreadsNs } from '../run_time.js';
+import { allThreadsNs } from '../measure.js';
 import type { Cost, Site } from './tools.js';
 import { finished } from './tools.js';
 

@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import type { Garage } from '../../test/lib/garage.js';
 import { GARAGE_KEY_ID, GARAGE_SECRET } from '../../test/lib/garage.js';
 import { Rig } from '../../test/lib/mounted.js';
-import { allThreadsNs } from '../run_time.js';
+import { allThreadsNs, asyncDurationMs } from '../measure.js';
 
 export const MIB = 2 ** 20;
 const GIB = 2 ** 30;
@@ -81,10 +81,8 @@ ChildProcess {
 }
 
 /** @returns the elapsed milliseconds */
-export async function rclone(garage: Garage, ...args: string[]): Promise<number> {
-  const startMs = performance.now();
-  await finished(spawnRclone(garage, ...args), `rclone ${args.join(' ')}`);
-  return performance.now() - startMs;
+export function rclone(garage: Garage, ...args: string[]): Promise<number> {
+  return asyncDurationMs(() => finished(spawnRclone(garage, ...args), `rclone ${args.join(' ')}`));
 }
 
 /** A fresh mounted volume whose archive has one target. */

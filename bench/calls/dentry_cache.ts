@@ -10,10 +10,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, sh, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { programPath, repoDir } from '../../test/lib/shared.js';
-import { columns } from '../archive/volume.js';
 import { FILES, Tree } from '../macro/programs.js';
+import { measure } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
+import { columns } from '../output.js';
 import { median } from '../values.js';
 
 const WARM_UP_ROUNDS = 2;
@@ -29,25 +29,23 @@ interface Cost {
   cpuUs: number;
 }
 
-function measure(rig: Rig, command: string, count: number): Cost {
-  const requests = (): number =>
-    Object.values(rig.counters().requests).reduce((sum, n) => sum + n, 0);
-  const pid = rig.daemonPid;
-  const [requestsBefore, daemonBeforeNs] = [requests(), allThreadsNs(pid)];
+/** The CPU time is that of the daemon and the command. */
+function measureCommand(rig: Rig, command: string, count: number): Cost {
+  let times = '';
+  const { requests, daemonUs } = measure(rig, count, () => {
+    times = sh(`LC_ALL=C TIMEFORMAT='%U %S'
+      export SCOUTFS_RUN_DIR='${rig.run}'; { time (${command}) &>/dev/null; } 2>&1`, rig.mnt);
+  });
 
-  const times = sh(`LC_ALL=C TIMEFORMAT='%U %S'
-    export SCOUTFS_RUN_DIR='${rig.run}'; { time (${command}) &>/dev/null; } 2>&1`, rig.mnt);
-
-  const daemonUs = (allThreadsNs(pid) - daemonBeforeNs) / 1000;
   const programUs = times.split(' ').reduce((sum, sec) => sum + Number(sec) * 1e6, 0);
-  return { requests: (requests() - requestsBefore) / count, cpuUs: (daemonUs + programUs) / count };
+  return { requests, cpuUs: daemonUs + programUs / count };
 }
 
 /** @param prepare a command that runs before each measurement */
 function compare(rigs: readonly Rig[], command: string, count: number, prepare = ''): string[] {
   const round = (): Cost[] => rigs.map((rig) => {
     sh(prepare, rig.mnt);
-    return measure(rig, command, count);
+    return measureCommand(rig, command, count);
   });
   const rounds = Array.from({ length: WARM_UP_ROUNDS + Number(opts.rounds) }, round)
     .slice(WARM_UP_ROUNDS);

@@ -14,9 +14,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir } from '../../test/lib/shared.js';
-import { columns } from '../archive/volume.js';
+import type { Cost } from '../measure.js';
+import { measure } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
-import { allThreadsNs } from '../run_time.js';
+import { columns } from '../output.js';
 
 const META_BYTES = 32 * 2 ** 30;
 const USAGE = `node dist/bench/calls/index.js [--only stat,ioctl,dirs] [--calls 20000]
@@ -38,33 +39,17 @@ function run(command: string, ...args: string[]): void {
   execFileSync(command, args, { stdio: ['ignore', 'ignore', 'inherit'] });
 }
 
-/** Microseconds, and FUSE requests, per call or entry. */
-interface Cost {
-  us: number;
-  cpuUs: number;
-  requests: number;
-}
-
-function measure(count: number, work: () => void): Cost {
-  const requests = (): number =>
-    Object.values(rig.counters().requests).reduce((sum, n) => sum + n, 0);
-  const pid = rig.daemonPid;
-  const [before, cpuNs, startMs] = [requests(), allThreadsNs(pid), performance.now()];
-  work();
-  return { us: (performance.now() - startMs) * 1000 / count,
-    cpuUs: (allThreadsNs(pid) - cpuNs) / 1000 / count, requests: (requests() - before) / count };
-}
-
 function addRow(name: string, cost: Cost, base?: Cost): void {
-  rows.push([name, cost.us.toFixed(1), cost.cpuUs.toFixed(1), cost.requests.toFixed(2),
+  rows.push([name, cost.elapsedUs.toFixed(1), cost.daemonUs.toFixed(1), cost.requests.toFixed(2),
     ...base === undefined ? ['', '']
-      : [cost.us / base.us, cost.cpuUs / base.cpuUs].map((ratio) => ratio.toFixed(2))]);
+      : [cost.elapsedUs / base.elapsedUs, cost.daemonUs / base.daemonUs]
+        .map((ratio) => ratio.toFixed(2))]);
 }
 
 function measureCalls(name: string, mode: string): void {
   const calls = (): void => { run(caller, mode, join(rig.mnt, 'dir/file'), opts.calls); };
   calls();
-  addRow(name, measure(Number(opts.calls), calls));
+  addRow(name, measure(rig, Number(opts.calls), calls));
 }
 
 function fill(name: string, entries: string): string {
@@ -82,7 +67,7 @@ function measureDirs(): void {
       rig.umount();
       rig.mount(opts.options);
       run(command, flags, warmUp);
-      const cost = measure(Number(entries), () => { run(command, flags, dir); });
+      const cost = measure(rig, Number(entries), () => { run(command, flags, dir); });
       addRow(`${command} ${flags}, ${entries} entries`, cost, bases.get(command));
       if (!bases.has(command)) bases.set(command, cost);
     }

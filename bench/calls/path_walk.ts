@@ -10,10 +10,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, sh, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir } from '../../test/lib/shared.js';
-import { columns } from '../archive/volume.js';
 import { MemSubject } from '../macro/subjects.js';
+import { runNs } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
-import { runNs } from '../run_time.js';
+import { columns } from '../output.js';
 import { median } from '../values.js';
 
 const WARM_UP_ROUNDS = 5;

@@ -15,8 +15,8 @@ import { join } from 'node:path';
 import { Actor } from '../../test/coherence/actors.js';
 import { ClusterMounts } from '../../test/lib/clustermounts.js';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
-import { columns } from '../archive/volume.js';
 import { optionsOf } from '../options.js';
+import { columns, fail } from '../output.js';
 import { median } from '../values.js';
 
 /** In a shared directory each create waits for all other mounts, so fewer files suffice. */
@@ -118,9 +118,5 @@ async function main(): Promise<void> {
 }
 
 const missing = skipWithoutFuse();
-if (missing === false) {
-  await main();
-} else {
-  process.stderr.write(`bench: ${missing}\n`);
-  process.exitCode = 1;
-}
+if (missing === false) await main();
+else fail(missing);

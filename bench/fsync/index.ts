@@ -15,7 +15,9 @@ import { fileURLToPath } from 'node:url';
 import type { Histogram } from '../../host/observe/op_times.js';
 import type { Subject } from '../macro/subjects.js';
 import { Ext4Subject, ScoutfsSubject, commandsOf, sh } from '../macro/subjects.js';
+import { durationMs } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
+import { fail } from '../output.js';
 import { median } from '../values.js';
 import type { Samba } from './samba.js';
 import { startSamba } from './samba.js';
@@ -76,9 +78,8 @@ function smbWorkload(scratch: string, samba: Samba): Workload {
   }
   sh('tar', '-C', tree, '-cf', archive, ...fs.readdirSync(tree));
   return { name: '`tar x` over SMB, files', run(dir, subject) {
-    const [before, startMs] = [fsyncCount(scratch), performance.now()];
-    samba.client(relative(scratch, dir), '-Tx', archive);
-    const elapsedMs = performance.now() - startMs;
+    const before = fsyncCount(scratch);
+    const elapsedMs = durationMs(() => { samba.client(relative(scratch, dir), '-Tx', archive); });
     const fsyncs = fsyncCount(scratch) - before;
     if (subject instanceof ScoutfsSubject && fsyncs < files) {
       throw new Error(`Samba called fsync only ${fsyncs} times for ${files} files`);
@@ -143,7 +144,4 @@ for (const name of ['rounds', 'ms', 'files'] as const) {
   if (Number(opts[name]) < 1) refuse(`--${name} must be at least 1`);
 }
 if (process.getuid?.() !== 0) refuse('needs root to mount');
-await main().catch((e: unknown) => {
-  process.stderr.write(`bench: ${e instanceof Error ? e.message : String(e)}\n`);
-  process.exitCode = 1;
-});
+await main().catch(fail);

@@ -11,6 +11,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Rig } from '../../test/lib/mounted.js';
 import { repoDir } from '../../test/lib/shared.js';
+import { asyncDurationMs } from '../measure.js';
 
 export const [MIB, GIB] = [2 ** 20, 2 ** 30];
 export const FILE_BYTES = 4096;
@@ -166,9 +167,9 @@ export class Site extends Rig {
   /** What the daemon and the agent together use during `work`. */
   async measure(work: () => unknown): Promise<Cost> {
     const usage = (): Usage => plus(usageOf(this.daemonPid), usageOf(this.agentPid));
-    const [before, startMs] = [usage(), performance.now()];
-    await work();
-    const [wallSec, after] = [(performance.now() - startMs) / 1000, usage()];
+    const before = usage();
+    const wallSec = await asyncDurationMs(work) / 1000;
+    const after = usage();
     return { ...combine(after, before, (a, b) => a - b), peakBytes: after.peakBytes, wallSec };
   }
 

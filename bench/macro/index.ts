@@ -20,6 +20,7 @@ import { cpus, release, tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { optionsOf, refuse } from '../options.js';
+import { fail, log } from '../output.js';
 import { GlusterSubject, MooseSubject } from './clustered.js';
 import { page } from './page.js';
 import { Tree } from './programs.js';
@@ -61,10 +62,6 @@ const opts = optionsOf(USAGE, {
   'scoutfs-mount': { type: 'string' },
   'scoutfs-umount': { type: 'string' },
 });
-
-function log(line: string): void {
-  process.stderr.write(`${line}\n`);
-}
 
 /** The load generator's command: the C program if a compiler is available. */
 function generator(scratch: string): string[] {
@@ -220,12 +217,5 @@ for (const path of [opts.save, opts.html]) {
   if (path !== undefined && !fs.existsSync(dirname(path))) refuse(`${path}: no such directory`);
 }
 const wanted = chosen();
-if (process.getuid?.() === 0) {
-  await main(wanted).catch((e: unknown) => {
-    log(`bench: ${e instanceof Error ? e.message : String(e)}`);
-    process.exitCode = 1;
-  });
-} else {
-  log('bench: needs root to mount');
-  process.exitCode = 1;
-}
+if (process.getuid?.() === 0) await main(wanted).catch(fail);
+else fail('needs root to mount');

@@ -4,6 +4,7 @@
  * Absolute speeds are unreliable on a busy machine. The ratio to the baseline, which ran in the
  * same rounds, is more stable, so two runs are compared by their ratios.
  */
+import { columns as alignColumns } from '../output.js';
 
 export const BASE = 'memfs';
 
@@ -111,11 +112,8 @@ export function table(run: Run, before?: Run): string {
   const all = run.subjects.flatMap((s) => columns(run, s.name, before));
   const rows = [['phase', ...all.map(([heading]) => heading)],
     ...phasesOf(run).map((phase) => [phase, ...all.map(([, text]) => text(phase))])];
-  const widths = rows[0]?.map((_, i) => Math.max(...rows.map((r) => (r[i] ?? '').length))) ?? [];
-  const line = (r: string[]): string =>
-    r.map((c, i) => (i === 0 ? c.padEnd(widths[i] ?? 0) : c.padStart(widths[i] ?? 0))).join('  ');
   return [`${run.procs} process${run.procs === 1 ? '' : 'es'}, medians of ${run.rounds} rounds:`,
-    ...rows.map(line)].join('\n');
+    alignColumns(rows)].join('\n');
 }
 
 /** @throws a one-line error if the file is invalid */

@@ -16,8 +16,8 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Worker, isMainThread, workerData } from 'node:worker_threads';
 import { Rig, freePort } from '../../test/lib/mounted.js';
+import { allThreadsNs, runNs } from '../measure.js';
 import { optionsOf } from '../options.js';
-import { allThreadsNs, runNs } from '../run_time.js';
 import { median, medianError } from '../values.js';
 import { channelNs } from './channel.js';
 

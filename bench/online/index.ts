@@ -13,8 +13,8 @@ import { openDevice } from '../../host/env/device.js';
 import { Background } from '../../test/lib/background.js';
 import { Rig, freePort, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { programPath } from '../../test/lib/shared.js';
-import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
+import { columns } from '../output.js';
 import { FILES_PER_DIR, makeVolume } from '../repair/volume.js';
 import { median } from '../values.js';
 

@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { freePort, quietly, sh } from '../macro/subjects.js';
+import { durationMs } from '../measure.js';
 import { optionsOf, refuse } from '../options.js';
 import { median } from '../values.js';
 
@@ -22,12 +23,6 @@ const PROGRAM = fileURLToPath(new URL('../../program/lib/scoutfs.js', import.met
 const FILES_PER_DIR = 1000;
 
 const scoutfs = (...args: string[]): string => sh(process.execPath, PROGRAM, ...args);
-
-function durationMs(call: () => unknown): number {
-  const startMs = performance.now();
-  call();
-  return performance.now() - startMs;
-}
 
 async function longestCallMs(dir: string): Promise<number> {
   const fd = fs.openSync(join(dir, 'log'), 'a');

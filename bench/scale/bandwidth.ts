@@ -12,8 +12,8 @@ import type { ClusterNode } from '../../test/lib/clustermounts.js';
 import { FaultyDevices } from '../../test/lib/faulty_device.js';
 import { NetHosts, skipWithoutNetns } from '../../test/lib/netns.js';
 import { tempDir } from '../../test/lib/shared.js';
-import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
+import { columns } from '../output.js';
 
 const CHUNK = new Uint8Array(2 ** 20).fill(1);
 

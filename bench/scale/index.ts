@@ -23,8 +23,8 @@ import { C, Counters } from '../../host/observe/counters.js';
 import type { SimVolume } from '../../test/lib/simmount.js';
 import { SimMount, simVolume } from '../../test/lib/simmount.js';
 import { SimWorld } from '../../test/lib/simworld.js';
-import { columns } from '../archive/volume.js';
 import { optionsOf } from '../options.js';
+import { columns } from '../output.js';
 
 const MIB = 2 ** 20;
 const GIB = 2 ** 30;

@@ -12,6 +12,7 @@ import { join, resolve } from 'node:path';
 import type { Subject } from '../macro/subjects.js';
 import { Ext4Subject, ScoutfsSubject, commandsOf } from '../macro/subjects.js';
 import { optionsOf, refuse } from '../options.js';
+import { fail } from '../output.js';
 import { median } from '../values.js';
 import type { Row } from './rows.js';
 import { TABLES } from './rows.js';
@@ -85,7 +86,4 @@ async function main(): Promise<void> {
 
 if (Number(opts.rounds) < 1) refuse('--rounds must be at least 1');
 if (process.getuid?.() !== 0) refuse('needs root to mount');
-await main().catch((e: unknown) => {
-  process.stderr.write(`bench: ${e instanceof Error ? e.message : String(e)}\n`);
-  process.exitCode = 1;
-});
+await main().catch(fail);

@@ -4,6 +4,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import { durationMs } from '../measure.js';
 import { quantile } from '../values.js';
 
 const MIB = 1 << 20;
@@ -83,12 +84,6 @@ function fioRow(name: string, options: string): Row {
     await fio(dir, `${common} --iodepth=16`),
     await fio(dir, `${common} --numjobs=${STREAMS}`),
   ] };
-}
-
-function durationMs(call: () => unknown): number {
-  const startMs = performance.now();
-  call();
-  return performance.now() - startMs;
 }
 
 /** Each stat is of a new name, so that the kernel's cache cannot answer it. */

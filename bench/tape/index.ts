@@ -2,8 +2,8 @@
  * Prints the modelled rates of the archive manager on LTO-9 (model.ts), and exits with 1 if a
  * target is missed. Below the default size, fixed costs distort the rates.
  */
-import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
+import { columns } from '../output.js';
 import type { Setup } from './model.js';
 import type { Result } from './workloads.js';
 import {
