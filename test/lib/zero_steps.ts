@@ -33,7 +33,7 @@ interface Call extends Bytes {
 
 export interface ZeroStep extends Change {
   call: Call;
-  /** Blocks that were written and are not any more. */
+  /** Blocks that had data, online or offline, and have none any more. */
   cleared: number[];
   /** The part of the range in the block that was rewritten. */
   edge: Bytes | null;
@@ -134,7 +134,7 @@ function watchCalls(m: SimMount, w: ZeroWatcher): Map<Op, Running> {
 function report(w: ZeroWatcher, { running, before, dataSeq, edgeBlock }: Open, stored: InodeRec,
   after: Layout): void {
   const { call } = running;
-  const cleared = writtenBlocks(before).filter((b) => !writtenBlocks(after).includes(b));
+  const cleared = dataBlocks(before).filter((b) => !dataBlocks(after).includes(b));
   const edge = edgeBlock === null ? null : partIn(call, edgeBlock);
   const step = { call, before, after, cleared, edge };
 
@@ -153,8 +153,13 @@ export function textOf({ punches, ino, from, to }: Call): string {
   return `${punches ? 'punch' : 'zero range'} of inode ${ino}, ${from} to ${to}`;
 }
 
-function writtenBlocks({ blocks }: Layout): number[] {
-  return [...blocks].filter(([, place]) => isOnline(place)).map(([b]) => b);
+function dataBlocks(layout: Layout): number[] {
+  const written = [...layout.blocks].filter(([, place]) => isOnline(place)).map(([b]) => b);
+  return [...written, ...offlineBeforeEof(layout)];
+}
+
+function offlineBeforeEof(layout: Layout): number[] {
+  return [...offlineBlocks(layout)].filter((b) => b * BLOCK < layout.size);
 }
 
 function partIn({ from, to }: Bytes, block: number): Bytes {
@@ -174,6 +179,11 @@ function wrongChange(step: ZeroStep): string | null {
 
   return wrongBlock(step, (b, was, is) => {
     const isWhole = coveredBytes(call, b) === BLOCK;
+    const wasOffline = offlineBeforeEof(before).length > 0;
+    if (call.punches && wasOffline) {
+      const hasNoRest = call.from <= b * BLOCK && call.to >= before.size && b * BLOCK < before.size;
+      return (isWhole || hasNoRest) && is.blkno === 0;
+    }
     if (call.punches) return isWhole && is.blkno === 0 && is.flags === 0;
     if (was.blkno !== 0) return isWhole && is.blkno === was.blkno && is.flags === SEF_UNWRITTEN;
     return coveredBytes(call, b) > 0 && is.flags === ((was.flags & SEF_OFFLINE) | SEF_UNWRITTEN);
@@ -182,7 +192,7 @@ function wrongChange(step: ZeroStep): string | null {
 
 function wrongVersion({ before, after }: ZeroStep, changes: boolean | null): string | null {
   const isNew = after.version !== before.version;
-  const offline = [...offlineBlocks(before)].find((b) => b * BLOCK < before.size);
+  const offline = offlineBeforeEof(after).find((b) => b * BLOCK < before.size);
   if (isNew && offline !== undefined) return `a new version although block ${offline} is offline`;
 
   const mustBeNew = after.size !== before.size || changes;
@@ -194,6 +204,6 @@ function wrongVersion({ before, after }: ZeroStep, changes: boolean | null): str
 function undone({ call, rewritten, last }: Running): string | null {
   if (last === null) return 'it had no transaction';
 
-  const left = writtenBlocks(last).filter((b) => coveredBytes(call, b) > 0 && !rewritten.has(b));
+  const left = dataBlocks(last).filter((b) => coveredBytes(call, b) > 0 && !rewritten.has(b));
   return left.length === 0 ? null : `blocks ${left.join(' ')} are as they were`;
 }

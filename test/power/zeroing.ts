@@ -2,6 +2,7 @@
  * Records each transaction of a punch or a zero range as a change of the model. After a power cut,
  * it is present completely or not at all, except that an edge block is overwritten in place.
  */
+import { offlineBlocks } from '../lib/archive_steps.js';
 import type { ZeroWatcher } from '../lib/zero_steps.js';
 import type { Model } from './model.js';
 import { BLOCK } from './model.js';
@@ -18,6 +19,9 @@ export function zeroWatcher(model: Model, wrong: string[]): ZeroWatcher {
 
     step({ call: { ino, punches }, before, after, cleared, edge }) {
       if (after.size > before.size) model.note({ what: 'grow', ino, size: after.size });
+
+      const released = [...offlineBlocks(after)].filter((b) => !offlineBlocks(before).has(b));
+      if (released.length > 0) model.note({ what: 'release', ino, blocks: released });
 
       // A punch also removes offline blocks past EOF.
       const removed = [...before.blocks.keys()].filter((b) => !after.blocks.has(b));
