@@ -10,7 +10,7 @@ import { namesSafe, pidPath, readSafe, statFields } from './proc.js';
 import { sendSignal } from './signal.js';
 
 /** At most 15 bytes. */
-const AGENT_NAME = 'scoutfs-archive';
+export const AGENT_NAME = 'scoutfs-archive';
 const AGENT_COMMANDS = ['archive', 'supervise', '--history-worker'];
 const POLL_MS = 20;
 const TERM_WAIT_MS = 20_000;
@@ -21,6 +21,7 @@ export function nameThisProcessAgent(): void {
   fs.writeFileSync('/proc/self/comm', AGENT_NAME);
 }
 
+/** Not for the daemon: it waits for the process's mmap_lock, whose holder may wait for a reply. */
 export function isAgent(pid: number): boolean {
   if (readSafe(pidPath(pid, 'comm')).trim() !== AGENT_NAME) return false;
 

@@ -1,7 +1,7 @@
 /**
  * Recognizes the programs whose opens need special treatment, by their process names.
  */
-import { isAgent } from './archive_agents.js';
+import { AGENT_NAME } from './archive_agents.js';
 import { pidPath, processOfThread, readSafe } from './proc.js';
 
 /**
@@ -17,7 +17,7 @@ const BACKUP_PROGRAMS = ['rsync', 'tar', 'gtar'];
 export function programKindOf(tid: number, uid: number): ProgramKind {
   const caller = processOfThread(tid, uid);
   if (caller === null) return 'unknown';
-  if (caller.command === 'scoutfs' || isAgent(caller.pid)) return 'manager';
+  if (caller.command === 'scoutfs' || caller.command === AGENT_NAME) return 'manager';
   return BACKUP_PROGRAMS.includes(caller.command) ? 'backup' : 'other';
 }
 
