@@ -18,6 +18,8 @@ const ACE = { FLAGS: 1, SIZE: 2, MASK: 4, INHERITED: 0x10, READ_RIGHTS: 0xb01200
 const DENY_TYPE = /^0[16ac]/;
 const [OWNER_RIGHTS, EVERYONE] = ['010100000000000304000000', '010100000000000100000000'];
 const XATTR_BYTES_MAX = 65_535;
+/** Samba cannot parse an ACL with more (security.idl), and then goes by the mode. */
+const ENTRIES_MAX = 2000;
 
 /** The entries in hex, without what makes no difference in a read-only view. */
 function entriesOf(xattr: Buffer): string[] {
@@ -54,5 +56,5 @@ export function intersect(xattrs: readonly Buffer[]): Buffer {
   const body = Buffer.from(entries.join(''), 'hex');
   const header = Uint16Array.of(ACL_HEADER_BYTES + body.length, entries.length, 0);
   const result = Buffer.concat([PREFIX, Buffer.from(header.buffer), body]);
-  return result.length > XATTR_BYTES_MAX ? intersect([]) : result;
+  return result.length > XATTR_BYTES_MAX || entries.length > ENTRIES_MAX ? intersect([]) : result;
 }

@@ -72,6 +72,10 @@ void t.test('the intersection', async (t) => {
   const denials = (first: number): Buffer => xattrOf([
     ...Array.from({ length: 1500 }, (_, i) => ace(DENY, sidOf(first + i))), ...allow(ANN)]);
   t.strictSame(readersOf(denials(10_000), denials(20_000)), [], 'too large for an xattr');
+  const many = Array.from({ length: 2000 }, (_, i) => ace(DENY, sidOf(10_000 + i)));
+  t.strictSame(readersOf(team, xattrOf([...many.slice(1), ...allow(ANN)])), [ANN]);
+  t.strictSame(intersect([xattrOf([ace(DENY, sidOf(BOB)), ...allow(ANN)]),
+    xattrOf([...many.slice(1), ...allow(ANN)])]), intersect([]), 'more entries than Samba parses');
 });
 
 /** All modes allow everything, as with `acl_xattr:ignore system acls = yes`. */
