@@ -126,9 +126,10 @@ export class ZeroRanges {
     this.enter(op, inode);
     const { next, stop } = map.remove(lock, ino, inode, first, last, false, TRUNCATE_BATCH_EXTENTS);
     const lenBlocks = (next ?? last + 1) - first;
-    if (inode.offlineBlocks === 0) waiters.changed(ino);
+    const isDone = next === null || inode.offlineBlocks === 0;
+    if (isDone) waiters.changed(ino);
     else if (lenBlocks > 0) extents.set(lock, ino, inode, newExt(first, lenBlocks, 0, SEF_OFFLINE));
-    this.store(target, inode.offlineBlocks === 0);
+    this.store(target, isDone);
     return { stop };
   }
 

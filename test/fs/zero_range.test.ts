@@ -3,9 +3,11 @@
  * also compared in `data.test.ts` and in the simulators.
  */
 import t from 'tap';
+import { FS_ZONE, INODE_TYPE } from '../../host/core/format.js';
 import { NO_CACHE } from '../../host/fs/exclusive.js';
 import { Archive, BLOCK } from '../lib/archive.js';
 import { File, errno } from '../lib/fakefile.js';
+import { keyString } from '../lib/fakeitems.js';
 import type { FakeOptions } from '../lib/fakemount.js';
 import { nameOf } from '../lib/fakemount.js';
 import { until } from '../lib/until.js';
@@ -13,6 +15,7 @@ import { until } from '../lib/until.js';
 const [PUNCH, ZERO, ZERO_KEEP_SIZE] = [3, 16, 17];
 const MODES = [PUNCH, ZERO, ZERO_KEEP_SIZE];
 const RETENTION = 1n << 8n;
+const OFFLINE_BLOCKS_OFFSET = 40;
 
 async function filled(sizeBytes: number, o: FakeOptions = {}) {
   const f = await File.make({ preallocBlocks: 1, ...o });
@@ -164,6 +167,19 @@ t.test('a punch of many offline extents that stops leaves the archived version',
   await release();
   await f.fallocate(PUNCH, 0, bytes.length);
   t.strictSame([await a.blocks(), used.size, f.bad()], [[0, 0], 0, []], 'the call is repeated');
+});
+
+t.test('a punch ends if the inode counts too many offline blocks', async (t) => {
+  const { f, a } = await filled(4 * BLOCK);
+  await a.release(0, 4);
+  const { items } = f.m;
+  const inode = items.store.get(keyString(FS_ZONE, f.ino, INODE_TYPE, 0, 0, 0)) as Uint8Array;
+  new DataView(inode.buffer).setBigInt64(OFFLINE_BLOCKS_OFFSET, 5n, true);
+
+  // A call that repeats its transaction indefinitely fails instead.
+  let steps = 0;
+  Object.defineProperty(f.m, 'metaLow', { get: () => ++steps > 100 });
+  t.strictSame(await changes(f, PUNCH, 0, 4 * BLOCK), [true, true]);
 });
 
 t.test('a refused call changes no data', async (t) => {
