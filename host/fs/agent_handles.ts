@@ -29,6 +29,13 @@ export function handleOf(calls: SystemCalls, op: Op, caller: Caller, flags: numb
   return isAgent ? flags : flags | FH_APPLICATION;
 }
 
+/** Through an overlay or an idmapped mount, any user can create a file as uid 0. @throws Wait */
+export function tmpfileHandleOf(calls: SystemCalls, op: Op, caller: Caller, flags: number,
+  isAdmin: () => boolean): number {
+  if ((flags & O_NOATIME) === 0) return flags;
+  return isAdmin() ? handleOf(calls, op, caller, flags, true) : flags | FH_APPLICATION;
+}
+
 export function isAgentHandle(fh: number): boolean {
   return (fh & (O_ACCMODE | O_NOATIME | FH_APPLICATION)) === O_NOATIME;
 }

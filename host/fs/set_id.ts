@@ -74,9 +74,11 @@ export class SetIdRules {
     return keptBits(inode, inGroup) !== inode.mode;
   }
 
-  /** For a kernel thread such as nfsd, procfs shows its own capabilities, not its client's. */
+  /** procfs shows nfsd's own capabilities, not its client's. With `idmap` it supplies the uid. */
   private isPrivileged(op: Op, caller: Caller): boolean {
     if (!this.callers.capable(caller, CAP_FSETID)) return false;
-    return caller.uid === 0 || this.calls.of(op, caller) !== 'unknown';
+
+    const isRoot = caller.uid === 0 && this.callers.mayUseMappedRoot === undefined;
+    return isRoot || this.calls.of(op, caller) !== 'unknown';
   }
 }

@@ -198,6 +198,19 @@ t.test('attributes', async (t) => {
   t.equal(await errno(f.fallocate(2, 0, 10)), 'EOPNOTSUPP');
 });
 
+t.test('with idmap=1, the uid 0 of nfsd keeps no set-id bits', async (t) => {
+  const f = await File.make({ seed: 8 });
+  const { m } = f;
+  await f.setattr({ valid: SET_MODE, mode: 0o104777 });
+  m.admin = true;
+  const loses = (): Promise<boolean> =>
+    m.run((op) => m.fs.losesSetId(op, { ...m.caller, uid: 0 }, f.ino));
+  t.notOk(await loses(), "the uid is the client's");
+
+  m.callers.mayUseMappedRoot = () => false;
+  t.ok(await loses(), "the uid is the thread's own, for all clients");
+});
+
 t.test('the device fills up', async (t) => {
   const f = await File.make({ seed: 9, dataBlocks: 1010 });
   const w = await errno(f.write(0, Buffer.alloc(20 * BLOCK, 1)));

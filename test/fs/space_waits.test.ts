@@ -189,20 +189,22 @@ void t.test('large writes leave the reserve to writeback', async (tt) => {
   }
 });
 
-void t.test("with idmap=1, a container's root cannot use the reserve", async (tt) => {
-  for (const [isAdmin, expected] of [[true, 'ok'], [false, 'waiting']] as const) {
+// Requests have uid 0 for a container's root with idmap=1, and for every user of an overlay.
+void t.test('uid 0 without CAP_SYS_ADMIN cannot use the reserve', async (tt) => {
+  for (const [idmap, isAdmin] of [[true, true], [true, false], [false, true], [false, false]]) {
     const r = new Rig(RESERVE_BYTES + MIB / 2, 'local');
     const { m } = r;
-    m.callers.mayUseMappedRoot = () => false;
-    m.admin = isAdmin;
+    if (idmap === true) m.callers.mayUseMappedRoot = () => false;
+    m.admin = isAdmin === true;
     Object.assign(m.caller, { uid: 0, gid: 0 });
 
-    const [fh, entry] = [constants.O_RDWR | constants.O_NOATIME, newEntry()];
-    await m.run((op) => { m.fs.tmpfile(op, m.caller, 1, 0o600, 0, fh, entry, newOpen()); });
-    const file = new File(m, entry.ino);
+    const [flags, entry, open] = [constants.O_RDWR | constants.O_NOATIME, newEntry(), newOpen()];
+    await m.run((op) => { m.fs.tmpfile(op, m.caller, 1, 0o600, 0, flags, entry, open); });
+    const [file, { fh }] = [new File(m, entry.ino), open];
     // The first write makes the mount read the agent's promise.
     await r.start(file.write(0, Buffer.alloc(1), { fh }))();
-    tt.equal(await r.start(file.write(BLOCK, Buffer.alloc(MIB), { fh }))(), expected);
+    tt.equal(await r.start(file.write(BLOCK, Buffer.alloc(MIB), { fh }))(),
+      m.admin ? 'ok' : 'waiting', `idmap ${idmap}`);
   }
 });
 
