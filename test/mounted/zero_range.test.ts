@@ -37,6 +37,7 @@ t.test('punch hole and zero range', { skip, timeout }, async (t) => {
   const [node, other] = [cluster.node(0), cluster.node(1)];
   const file = node.p('file');
   const want = randomBytes(300 * BLOCK + 100);
+  const [journal, zeros] = [node.p('journal'), Buffer.alloc(want.length)];
 
   const zero = async (mode: '-p' | '-z', offset: number, len: number): Promise<void> => {
     await promisify(execFile)('fallocate', [mode, '-o', `${offset}`, '-l', `${len}`, file]);
@@ -48,8 +49,8 @@ t.test('punch hole and zero range', { skip, timeout }, async (t) => {
   const policy = join(cluster.dir, 'policy');
   fs.writeFileSync(policy, `targets: {near: {folder: ${join(cluster.dir, 'near')}}}`);
   await node.must('archive', 'init', '-p', node.mnt, policy);
-  fs.writeFileSync(file, want);
-  await node.must('archive', 'copy', file);
+  for (const path of [file, journal]) fs.writeFileSync(path, want);
+  await node.must('archive', 'copy', file, journal);
 
   await t.test('both mounts had the file cached', async (t) => {
     t.ok(isRight() && isRight(other.p('file')));
@@ -84,22 +85,14 @@ t.test('punch hole and zero range', { skip, timeout }, async (t) => {
   });
 
   await t.test('a punch of a whole released file needs no agent, and wakes readers', async (t) => {
-    const journal = node.p('journal');
-    const zeros = Buffer.alloc(want.length);
     const isWaiting = async (at: typeof node): Promise<boolean> =>
       await at.must('data-waiting', '-I', '0', '-B', '0', '-p', at.mnt) !== '';
-    fs.writeFileSync(journal, want);
-    for (const command of ['copy', 'release']) await node.must('archive', command, journal);
+    await node.must('archive', 'release', journal);
     const reading = [node, other].map((at) => fs.promises.readFile(at.p('journal')));
     await until(async () => await isWaiting(node) && await isWaiting(other), 'both readers wait');
 
     await punchWithoutWaitInOpen(journal, 0, want.length);
     for (const bytes of await Promise.all(reading)) t.ok(bytes.equals(zeros));
-
-    await node.must('archive', 'copy', journal);
-    const restored = join(cluster.dir, 'restored');
-    await node.must('archive', 'restore', '--to', restored, journal);
-    t.ok(fs.readFileSync(sh(`find ${restored} -type f`).trim()).equals(zeros), 'the new version');
   });
 
   await other.umount();
@@ -107,6 +100,11 @@ t.test('punch hole and zero range', { skip, timeout }, async (t) => {
   await t.test('the archive has the zeros', async (t) => {
     for (const command of ['copy', 'release', 'stage']) await node.must('archive', command, file);
     t.ok(isRight());
+
+    await node.must('archive', 'copy', journal);
+    const restored = join(cluster.dir, 'restored');
+    await node.must('archive', 'restore', '--to', restored, journal);
+    t.ok(fs.readFileSync(sh(`find ${restored} -type f`).trim()).equals(zeros), 'the new version');
   });
 
   await t.test('fstrim shrinks an ext4 image', { skip: skipImage }, async (t) => {
