@@ -1,7 +1,10 @@
-/** Which target a recall reads from. */
+/** Which target a recall or a repair reads from. */
 import t from 'tap';
+import { sourcesOf } from '../../host/archiver/keeper/heal.js';
 import { parsePolicy } from '../../host/archiver/policy/parser.js';
+import { containerOfKey, readLedger } from '../../host/archiver/state/ledger.js';
 import { AT_ONCE, Scene, bytesOf } from './scene.js';
+import { archived } from './scene_steps.js';
 
 const FAR_FIRST = 'targets: {far: {s3: "http://127.0.0.1/b", keys: /k}, near: {folder: /n}}\n';
 
@@ -29,6 +32,17 @@ void t.test('a directory comes first, unless a rule orders the targets', async (
   t.strictSame(await sources(FAR_FIRST), ['near']);
   t.strictSame(await sources(`${FAR_FIRST}rules: [{copies: [far, near]}]\n`), ['far']);
   t.strictSame(await sources(FAR_FIRST, (s) => { s.corrupt(s.near, 'a'); }), ['near', 'far']);
+});
+
+void t.test('a repair prefers the same target as a recall', async (t) => {
+  for (const [rules, first] of [['', 'near'], ['rules: [{copies: [far, near]}]\n', 'far']] as const) {
+    const s = await archived(FAR_FIRST + rules + AT_ONCE);
+    const names = await s.with(async (ctx) => {
+      const ledger = await readLedger(ctx.volume, containerOfKey(s.containers()[0] ?? '') ?? 0n);
+      return ledger && sourcesOf(ctx, ledger).map(({ target }) => target);
+    });
+    t.equal(names?.[0], first);
+  }
 });
 
 void t.test('the default rule has the same id as in earlier releases', async (t) => {

@@ -19,6 +19,7 @@ import { forEachLimit } from '../../util/async.js';
 import type { U64Set } from '../../util/u64_set.js';
 import { copyNow } from '../copy/copy_now.js';
 import { repack } from '../format/container_repack.js';
+import { recallOrder } from '../policy/policy.js';
 import { announcing } from '../pool/read_backs.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
@@ -61,8 +62,9 @@ export function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
     (c.old === null ? 0 : 16) + (c.cold ? 8 : 0) + Math.sign(c.gaps.length) +
     (ctx.targets.get(c.target).hasStalledTransfer ? 4 : 0) +
     (ctx.targets.get(c.target).spec.sequential ? 2 : 0);
+  const names = recallOrder(ctx.policy, ledger.wants);
   return ledger.copies.filter((c) => ctx.targets.find(c.target) !== undefined)
-    .sort((a, b) => rank(a) - rank(b));
+    .sort((a, b) => rank(a) - rank(b) || names.indexOf(a.target) - names.indexOf(b.target));
 }
 
 function failingCopies(ctx: Context, ledger: Ledger): Copy[] {
