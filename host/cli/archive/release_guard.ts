@@ -1,13 +1,13 @@
 /**
  * Keeps `scoutfs release` from freeing the only copy of a file on a volume that `scoutfs archive`
  * manages. It judges a file as `archive ls` does: by its record, and for root also by the ledgers.
- * For root, it asks buckets for their lifecycle rules, but a target that fails prevents nothing.
+ * If only buckets have copies, root reads their lifecycle rules. One that fails prevents nothing.
  */
 import { lstat, readlink } from 'node:fs/promises';
 import { NO_TARGETS } from '../../admin/operations/no_targets.js';
 import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
-import type { Inode } from '../../archiver.js';
+import type { Context, Inode } from '../../archiver.js';
 import {
   LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, expiryProblems, inspect,
   protectionOf, readConflict, readPins, readRecords, recordName, whyPinned,
@@ -61,6 +61,15 @@ async function whyNoRecord(file: Inode): Promise<string | null> {
     ? 'its contents differ from its archive copy' : null;
 }
 
+async function whyAllExpire(ctx: Context, names: readonly string[]): Promise<string | null> {
+  const targets = names.map((name) => ctx.targets.get(name));
+  if (targets.some(({ spec }) => spec.kind !== 's3')) return null;
+
+  const problems = await Promise.all(targets.map((target) => expiryProblems(ctx, target)));
+  const isExpiring = problems.every(([problem]) => problem?.kind === 'unavailable');
+  return isExpiring ? problems[0]?.[0]?.message ?? null : null;
+}
+
 async function whyNoCopy(args: Args, io: CommandIo, root: string | null, file: Inode):
 Promise<string | null> {
   // Without the root directory, as in a container, only a record shows that there is an archive.
@@ -78,13 +87,9 @@ Promise<string | null> {
     const view = why === null ? await inspect(ctx, file) : null;
     if (view === null) return why;
     const { unusable, failingIn, present } = await protectionOf(ctx, view, new LedgerCache(ctx));
-    for (const name of present) {
-      const [problem] = await expiryProblems(ctx, ctx.targets.get(name));
-      if (problem?.kind === 'unavailable') return problem.message;
-    }
-    return failingIn === undefined ? unusable
+    return failingIn === undefined ? unusable ?? await whyAllExpire(ctx, present)
       : `container ${failingIn} failed its last read ('scoutfs archive verify' reads it again)`;
-  }, { path: root });
+  }, { path: root, mode: 'probe' });
 }
 
 /**

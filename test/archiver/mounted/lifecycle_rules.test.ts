@@ -69,4 +69,15 @@ t.test('lifecycle rules', { skip: skipWithoutFuse() || skipWithoutMinio() }, asy
     rig.mustArchive('release', rig.file('file'));
     t.ok(rig.isOffline('file'));
   });
+
+  await t.test('the low-level release needs only one copy that lasts', async (t) => {
+    const rig = await SafetyRig.mounted(t);
+    rig.writePolicy({ far: minio.target('b'), near: rig.folder('near') });
+    rig.mustArchive('init', rig.policy);
+    rig.sh('seq 10000 >file');
+    rig.mustArchive('copy', rig.file('file'));
+    await setRule(rule(''));
+    const version = rig.must('stat', '-s', 'data_version', rig.file('file')).trim();
+    t.match(rig.scoutfs('release', '-V', version, rig.file('file')), { status: 0 });
+  });
 });
