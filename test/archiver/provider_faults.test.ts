@@ -5,8 +5,11 @@
 import t from 'tap';
 import { Monitor } from '../../host/archiver/commands/monitor.js';
 import { forgetTarget, testNewTargets } from '../../host/archiver/commands/setup.js';
+import { expiryProblems } from '../../host/archiver/commands/status_objects.js';
 import { Stats } from '../../host/archiver/stats.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { copiesOn, verifyCatalogue, verifyCopy } from '../../host/archiver/store/verify.js';
+import { STALL_MS } from '../../host/archiver/targets/stall.js';
 import type { TargetFailure } from '../../host/archiver/targets/target.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
@@ -64,6 +67,33 @@ void t.test('an expiring copy does not replace another target', async (t) => {
 
   s.near.expiresMs = null;
   await t.resolves(s.setPolicy(ONE + AT_ONCE));
+});
+
+void t.test('releases continue once the rule no longer needs the expiring target', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  s.near.expiresMs = EXPIRES_MS;
+  await s.write('a');
+  await s.once();
+  t.match(await release(s, 'a'), { reason: /from the policy's 'copies'/ });
+
+  await s.setPolicy(TWO.replace('[near, far]', '[far]') + AT_ONCE);
+  await runDays(s, 1);
+  t.strictSame(s.offline('a'), ['a']);
+});
+
+void t.test('the requests for a slow bucket\'s rules are no stall', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.checkExpiry = async (_?: string, onProgress?: () => void) => {
+    for (let step = 0; step < 4; step++) {
+      await s.clock.sleep(STALL_MS / 2);
+      onProgress?.();
+    }
+  };
+  const found = await s.clock.until((async () => {
+    await using ctx = await Context.open(s.effects(), { mode: 'probe' });
+    return await expiryProblems(ctx, ctx.targets.get('near'));
+  })());
+  t.strictSame(found, []);
 });
 
 void t.test('the report and doctor follow the rule', async (t) => {

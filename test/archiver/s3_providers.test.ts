@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:net';
 import type { AddressInfo } from 'node:net';
 import t from 'tap';
+import { collect, isRefusal } from '../../host/archiver/targets/target.js';
 import { DAY_MS } from '../../host/archiver/tuning.js';
 import { realClock } from '../../host/env/clock.js';
 import { httpClient } from '../../host/env/http_client.js';
@@ -162,6 +163,37 @@ t.test('lifecycle rules that only one source shows', async (t) => {
   t.equal(await check(harmless, /c\//), 'ok', 'Ceph announces a rule for noncurrent versions');
   t.match(await check(rules(`${transition}<Expiration><Days>365</Days></Expiration>`), nothing),
     /"old backups"/, 'MinIO announces no expiration before a transition');
+});
+
+t.test('an unreadable first container does not stop the check of the others', async (t) => {
+  const { s3, target } = await setup(t);
+  for (const key of ['c/1', 'c/2']) await target.put(key, [Buffer.from('x')]);
+  s3.fault = ({ key }, serve) => (key.endsWith('c/1') ? errorReply(403, 'AccessDenied') : serve());
+  t.equal(await outcome(target.checkExpiry?.('c/2') ?? Promise.resolve()), 'ok');
+  t.match(await outcome(target.checkExpiry?.('c/1') ?? Promise.resolve()), /^refused/);
+});
+
+t.test('the check of the rules reports progress after at most two requests', async (t) => {
+  const { s3, target } = await setup(t);
+  for (const key of ['c/1', 'n/1']) await target.put(key, [Buffer.from('x')]);
+  const counts: number[] = [];
+  const count = (): void => { counts.push(s3.requests.splice(0).length); };
+  s3.requests.length = 0;
+  await target.checkExpiry?.('c/1', count);
+  count();
+  t.equal(Math.max(...counts), 2);
+});
+
+t.test('an outage of the key service is retried, and is a fault of the target', async (t) => {
+  const { s3, target } = await setup(t);
+  await target.put('c/1', [Buffer.from('x')]);
+  for (const [code, isOfTarget] of [['KMS.KMSInternalException', true], ['kms:InternalError', true],
+    ['InternalError', false]] as const) {
+    s3.failNext('GetObject', Infinity, () => errorReply(500, code));
+    const before = s3.count('GetObject');
+    t.equal(await collect(target.get('c/1')).catch(isRefusal), isOfTarget, code);
+    t.ok(s3.count('GetObject') > before + 1);
+  }
 });
 
 t.test('a bucket in the host name, with path addressing', async (t) => {

@@ -272,7 +272,8 @@ export class PooledTarget {
 
   async checkExpiry(key?: string): Promise<void> {
     const check = this.raw.checkExpiry?.bind(this.raw);
-    if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
+    if (check === undefined) return;
+    await this.guard.call('other', 0, (watch) => watch.call(check(key, watch.onProgress)));
   }
 
   async isCached(key: string): Promise<boolean | null> {

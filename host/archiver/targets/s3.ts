@@ -98,8 +98,8 @@ export class S3Target implements Target {
     return { size: Number(head.header('content-length')), state: this.stateOf(key, head) };
   }
 
-  checkExpiry(key?: string): Promise<void> {
-    return this.lifecycle.check(key);
+  checkExpiry(key?: string, onProgress?: () => void): Promise<void> {
+    return this.lifecycle.check(key, onProgress);
   }
 
   list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {

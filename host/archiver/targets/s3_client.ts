@@ -65,6 +65,8 @@ const TRANSIENT_CODES = new Set(['InternalError', 'SlowDown', 'ServiceUnavailabl
   'RequestTimeout', 'OperationAborted', 'IncompleteBody', 'NoSuchUpload', ...DIGEST_CODES]);
 /** It has status 503, but is no throttling: the other tiers work. */
 const NO_EXPEDITED = 'GlacierExpeditedRetrievalNotAvailable';
+/** Of AWS and MinIO. An outage of the key service has status 5xx, and is no fault of an object. */
+const KMS_CODE = /^kms[.:]/i;
 
 /** The body does not match its checksum. */
 export function isDigestError(e: unknown): boolean {
@@ -93,7 +95,7 @@ function classify(method: string, status: number, code: string, message: string)
   if (status === 507 || /Quota|StorageFull|InsufficientCapacity/.test(code) ||
     (status === 403 && /quota|cap exceeded/i.test(message))) return 'full';
   if (TRANSIENT_CODES.has(code) || status === 408 || status === 429) return 'down';
-  if (status === 501 || code === NO_EXPEDITED) return 'refused';
+  if (status === 501 || code === NO_EXPEDITED || KMS_CODE.test(code)) return 'refused';
   return status >= 500 || status < 300 || (status === 404 && code === '') ? 'down' : 'refused';
 }
 
@@ -150,7 +152,8 @@ export class Retries {
       return this.attempts + 1 < ATTEMPTS_MAX || (this.waitedMs < timeoutMs &&
         (request.body !== undefined || env.clock.monotonicMs() - succeededMs < timeoutMs));
     }
-    return error.kind === 'down' && error.s3Code !== 'NoSuchUpload' &&
+    const isKmsOutage = error.status >= 500 && KMS_CODE.test(error.s3Code);
+    return (error.kind === 'down' || isKmsOutage) && error.s3Code !== 'NoSuchUpload' &&
       ++this.failures < ATTEMPTS_MAX &&
       (error.s3Code !== 'ETIMEDOUT' || ++this.timeouts < TIMEOUTS_MAX);
   }

@@ -62,11 +62,12 @@ export class S3Lifecycle {
 
   constructor(private readonly client: S3Client) {}
 
-  async check(key?: string): Promise<void> {
+  async check(key?: string, onProgress?: () => void): Promise<void> {
     const atMs = this.client.env.clock.monotonicMs();
     if (this.last === null || atMs >= this.last.untilMs) {
       const rules = await this.readRules();
-      this.last = { untilMs: atMs + MINUTE_MS, rules, first: await this.firstExpiry(rules) };
+      const first = await this.firstExpiry(rules, onProgress);
+      this.last = { untilMs: atMs + MINUTE_MS, rules, first };
     }
 
     const { rules, first } = this.last;
@@ -87,12 +88,19 @@ export class S3Lifecycle {
     }
   }
 
-  private async firstExpiry(rules: readonly XmlElement[]): Promise<Expiry | null> {
+  private async firstExpiry(rules: readonly XmlElement[], onProgress?: () => void):
+  Promise<Expiry | null> {
     const { client } = this;
     const found: Expiry[] = [];
     for (const prefix of NEEDED_PREFIXES) {
-      const head = await this.head(
-        prefix === MARKER_KEY ? prefix : (await firstOf(listObjects(client, prefix)))?.key);
+      onProgress?.();
+      const key =
+        prefix === MARKER_KEY ? prefix : (await firstOf(listObjects(client, prefix)))?.key;
+      const head = await this.head(key).catch((e: unknown) => {
+        // One unreadable container must not stop all releases, each of which checks its own.
+        if (prefix === 'c/' && e instanceof S3Error && e.status > 0) return null;
+        throw e;
+      });
       const announced = announcedExpiry(head, rules);
       if (announced !== null) found.push(announced);
 

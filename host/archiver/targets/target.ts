@@ -53,8 +53,8 @@ export class UnavailableError extends TargetError {
 export class ExpiryError extends UnavailableError {
   constructor(target: string, rule: string, readonly atMs: number) {
     super(target, `the bucket's lifecycle rule "${rule}" deletes archived objects from `
-      + `${isoDay(atMs)}, so its copies permit no release; remove the rule's expiration, or limit `
-      + "it to a prefix outside the target's");
+      + `${isoDay(atMs)}, so its copies permit no release; remove the rule's expiration, limit `
+      + "it to a prefix outside the target's, or remove the target from the policy's 'copies'");
   }
 }
 
@@ -197,7 +197,7 @@ export interface Target {
    */
   checkUploaded?(key: string): Promise<void>;
   /** Checks `key` and a sample of containers, catalogue and marker. @throws ExpiryError */
-  checkExpiry?(key?: string): Promise<void>;
+  checkExpiry?(key?: string, onProgress?: () => void): Promise<void>;
   /** Whether `checkUploaded` fails for every object. */
   hidesUploads?(): Promise<boolean>;
   /** Whether a read of the object may succeed during an outage; null if no cache is visible. */
