@@ -253,6 +253,13 @@ groups:
           summary: '{{ $value }} archive targets are in state {{ $labels.state }} for {{ $labels.instance }}'
           description: 'Files that lack a copy on them are not released, so the data device can fill up.'
 
+      - alert: ScoutfsArchiveTargetExpires
+        expr: max by (fsid) (scoutfs_archive_expiring_targets) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: 'A lifecycle rule of a bucket will delete archived objects of volume {{ $labels.fsid }}'
+          description: 'Remove the rule. scoutfs archive status shows its name and the date.'
+
       - alert: ScoutfsArchiveTargetErrors
         expr: increase(scoutfs_archive_target_errors_total[1h]) > 10
         labels: { severity: warning }

@@ -59,6 +59,9 @@ t.test('the control file follows the life of the agent', async (t) => {
   write({});
   t.hasStrict(gauges(),
     { agent_up: 1, uncopied_bytes: 8192, uncopied_age_seconds: 20, target_errors_total: 3 });
+  t.equal(gauges()['expiring_targets'], 0);
+  write({ targets: [target({ expiresMs: 1 }), target({ name: 'far' })] });
+  t.equal(gauges()['expiring_targets'], 1);
   write({ startedMs: 1, running: false });
   t.equal(gauges()['agent_up'], 1, 'the exit of an older agent changes nothing');
   nowMs += REPORT_VALID_MS;
@@ -194,6 +197,8 @@ t.test('alerts fire', { skip }, async (t) => {
     test('Conflict', true, { archive_conflicts: '1x30' }),
     test('OpenTip', true, { archive_open_tips: '1x30' }),
     test('OpenTip', false, { archive_open_tips: '0x30' }),
+    test('TargetExpires', true, { archive_expiring_targets: '1x30' }),
+    test('TargetExpires', false, { archive_expiring_targets: '0x30' }),
     test('RepeatedCopies', true, { archive_repeated_bytes: '5x30' }),
     test('RepeatedCopies', false, { archive_repeated_bytes: '0x30' }),
     test('KitOutdated', true, { archive_kit_outdated: '1x30' }),

@@ -142,6 +142,9 @@ export const ARCHIVE: readonly Metric[] = [
       return targets &&
         TARGET_STATES.map((state) => targets.filter((target) => target.state === state).length);
     } },
+  { name: 'scoutfs_archive_expiring_targets', group, type: 'gauge',
+    help: 'Buckets with a lifecycle rule that will delete archived objects',
+    read: (s) => targetsOf(s)?.filter(({ expiresMs }) => expiresMs !== undefined).length ?? null },
   ofTargets('target_errors_total', 'errors', 'Failed target operations of this agent'),
   ofTapes('drives', 'drives', 'Drives of the tape targets, on all hosts'),
   ofTapes('busy_drives', 'busyDrives', 'Tape drives that are in use'),
