@@ -66,6 +66,18 @@ void t.test('the old containers serve the files when the merged one is lost', as
   for (const name of NAMES) t.strictSame(await s.read(name), bytesOf(name));
 });
 
+void t.test('the old containers stay while a lifecycle rule would delete the merged one', async (t) => {
+  const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);
+  await runDays(s, 2);
+  s.near.expiresMs = Date.UTC(2099, 0, 31);
+  await runDays(s, 5);
+  t.equal(s.containers(s.far).length, 21);
+
+  s.near.expiresMs = null;
+  await runDays(s, 5);
+  t.equal(s.containers(s.far).length, 1);
+});
+
 for (const days of [0, 8]) {
   void t.test(`a corrupt merged container loses nothing after ${days} days`, async (t) => {
     const s = await trickle(`${TWO}${AT_ONCE}keep: 2d\n`);

@@ -62,6 +62,17 @@ t.test('NFS: a file that another host replaces during a read is not absent', asy
   for (stale of ['state.json', 'n+1']) t.hasStrict(await run(site, 'get n/1'), { status: 0, err: '' });
 });
 
+t.test('a lack of permission is a refusal, which makes no copy bad', async (t) => {
+  const site = await newSite(t);
+  await steps(site, 'put n/1');
+  await site.idle();
+  intercept(t, 'readFileSync', (path, call) => {
+    if (path.endsWith('/n+1')) throw errnoError('EACCES');
+    return call();
+  });
+  t.hasStrict(await run(site, 'get n/1'), { status: 77 });
+});
+
 t.test('NFS: a negative dentry does not hide an object that another host has stored', async (t) => {
   const site = await newSite(t);
   await steps(site, 'put c/1.tar');
