@@ -64,9 +64,15 @@ export class SetIdRules {
   private lacksFlag(op: Op, caller: Caller, ino: number, valid: number): boolean {
     if (valid !== 0) return (valid & SET_SIZE) !== 0 && this.areLostBy(op, caller, ino);
 
+    if (!this.openFiles.isWritableHere(ino)) return false;
+    if (!this.wouldLose(op, ino, this.groupsOf(caller))) return false;
+
     // Any user can cause an empty SETATTR for any file, with chown(path, -1, -1).
-    return this.openFiles.isWritableHere(ino) && this.areLostBy(op, caller, ino) &&
-      this.calls.of(op, caller) !== 'chown';
+    const call = this.calls.of(op, caller);
+    if (call === 'chown') return false;
+
+    // If nfsd exports the overlay, all its clients have the mounter's uid.
+    return call === 'unknown' || !this.isPrivileged(op, caller);
   }
 
   private wouldLose(op: Op, ino: number, inGroup: InGroup): boolean {

@@ -211,6 +211,19 @@ t.test('with idmap=1, the uid 0 of nfsd keeps no set-id bits', async (t) => {
   t.ok(await loses(), "the uid is the thread's own, for all clients");
 });
 
+t.test("a write by nfsd through an overlay clears set-id bits, despite the mounter's uid",
+  async (t) => {
+    const f = await File.make({ seed: 8 });
+    const { m } = f;
+    await f.setattr({ valid: SET_MODE, mode: 0o104777 });
+    m.admin = true;
+    Object.assign(m.caller, { uid: 0 });
+    t.equal((await f.setattr({ valid: 0 })).mode, 0o104777, 'not without a writer');
+
+    m.fs.openFiles.count(f.ino, 1, 1);
+    t.equal((await f.setattr({ valid: 0 })).mode, 0o100777);
+  });
+
 t.test('the device fills up', async (t) => {
   const f = await File.make({ seed: 9, dataBlocks: 1010 });
   const w = await errno(f.write(0, Buffer.alloc(20 * BLOCK, 1)));
