@@ -5,6 +5,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { sh, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
@@ -53,6 +54,24 @@ t.test('a restart into 0.5.0 is refused with options that it lacks', HOW, async 
     fs.writeFileSync(node.p('file'), option);
     await node.umount();
   }
+});
+
+t.test("a downgrade is refused after the NFS server's buffered handles", HOW, async (t) => {
+  process.env[FUSE_MINOR_VARIABLE] = '41';
+  t.teardown(() => { Reflect.deleteProperty(process.env, FUSE_MINOR_VARIABLE); });
+  const cluster = await ClusterMounts.start('restart-release', { members: 1, clients: 0 });
+  t.teardown(() => cluster.end());
+  const node = cluster.node(0);
+
+  // The daemon recognizes the server by its name.
+  sh('touch file; printf nfsd >/proc/$$/comm; echo text >>file', node.mnt);
+  await node.must('restart', node.mnt);
+
+  node.host.program = await buildRelease(RELEASE_0_5_0);
+  t.match(await node.scoutfs('restart', node.mnt),
+    { status: 1, err: /nfs_write_handles.*needs an unmount/ });
+  delete node.host.program;
+  t.equal(fs.readFileSync(node.p('file'), 'utf8'), 'text\n', 'the daemon continues');
 });
 
 t.test('the command protects file locks, which that daemon does not', NIGHTLY, async (t) => {

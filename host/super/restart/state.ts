@@ -52,13 +52,18 @@ const SECTIONS = Object.keys({
   agent: 0, client: 0, control: 0, kernel: 0, process: 0, session: 0, volume: 0,
 } satisfies Record<keyof RestartState, 0>);
 
+/** Releases up to 0.6.0 would misread nfsd's buffered handles. This section makes them refuse. */
+const NFS_SECTION = 'nfs_write_handles';
+
 export function encodeState(state: RestartState): string {
-  return encodeSaved({ version: VERSION, ...state });
+  return encodeSaved({ version: VERSION, ...state,
+    ...state.session.handles.nfsWriters && { [NFS_SECTION]: true } });
 }
 
 /** @throws EINVAL for another version, and for an unknown or missing section */
 export function decodeState(text: string): RestartState {
-  const { version, ...state } = decodeSaved(text) as RestartState & { version: number };
+  const { version, [NFS_SECTION]: _, ...state } =
+    decodeSaved(text) as RestartState & { version: number; [NFS_SECTION]?: true };
   if (version !== VERSION) {
     throw errnoError('EINVAL', `the daemon's state has version ${version}, and this release reads `
       + `version ${VERSION}; this upgrade needs an unmount`);
