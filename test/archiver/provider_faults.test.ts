@@ -3,9 +3,13 @@
  * object. `mounted/lifecycle_rules.test.ts` has the rules themselves, on a real server.
  */
 import t from 'tap';
+import { examineArchive } from '../../host/admin/recover/archive.js';
+import type { Kit } from '../../host/admin/kit/kit_format.js';
 import { Monitor } from '../../host/archiver/commands/monitor.js';
-import { forgetTarget, testNewTargets } from '../../host/archiver/commands/setup.js';
+import { checkPolicyChange, forgetTarget, testNewTargets }
+  from '../../host/archiver/commands/setup.js';
 import { expiryProblems } from '../../host/archiver/commands/status_objects.js';
+import { resultOf } from '../../host/archiver/commands/user_release.js';
 import { Stats } from '../../host/archiver/stats.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { copiesOn, verifyCatalogue, verifyCopy } from '../../host/archiver/store/verify.js';
@@ -14,11 +18,12 @@ import type { TargetFailure } from '../../host/archiver/targets/target.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
+import { checkCatalogue } from '../../host/cli/archive/verify.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { check, withTarget } from '../cli/watch_host.js';
 import type { MemoryTarget } from './memory_target.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
-import { archived, release, runDays } from './scene_steps.js';
+import { archived, recover, release, runDays } from './scene_steps.js';
 
 const EXPIRES_MS = Date.UTC(2099, 0, 31);
 const RULE = /lifecycle rule "r1" .* 2099-01-31/;
@@ -162,4 +167,50 @@ void t.test('a copy that was marked bad counts again once it has been read', asy
     t.strictSame(await verify(s), ['good']);
     t.strictSame(problemsOf(await s.status()), []);
   }
+});
+
+void t.test('verify reports a catalogue that a selected target refuses to read', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  fail(s.near, 'refused', /^n\//);
+  for (const [name, expected] of [['near', ['target near: injected']], ['far', []]] as const) {
+    const errors: string[] = [];
+    await s.with((ctx) => checkCatalogue(ctx, [ctx.targets.get(name)], errors));
+    t.strictSame(errors, expected);
+  }
+});
+
+void t.test('a recovery names the refusal of a part, and does not offer its loss', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  await s.write('b');
+  await s.once();
+  fail(s.near, 'refused', /^n\/0*1\./);
+  await t.rejects(recover(s, (recovery) => recovery.load()),
+    { message: /^catalogue part 1 cannot be read: target near: injected(?!.*allow-gaps)/ });
+});
+
+void t.test('a change of policy and a recovery warn of a lifecycle rule', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  s.near.expiresMs = EXPIRES_MS;
+  const text = TWO.replace('[near, far]', '[near]') + ON_DEMAND;
+  t.match((await s.with((ctx) => checkPolicyChange(ctx, text, []))).warnings.join(), RULE);
+
+  const lines: string[] = [];
+  await recover(s, (recovery, { policy }) => {
+    recovery.effects.err = (line) => { lines.push(line); };
+    return examineArchive(recovery,
+      { kit: { policy } as Kit, kitPath: 'kit', allowGaps: false, processes: undefined });
+  });
+  t.match(lines, [RULE]);
+});
+
+void t.test('a refused release names its cause, or the way out', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.expiresMs = EXPIRES_MS;
+  t.match(resultOf(await release(s, 'a')), { reason: /lifecycle rule/ });
+
+  s.near.expiresMs = null;
+  fail(s.near, 'refused', /^c\//);
+  await verify(s);
+  s.near.onStep = null;
+  t.match(await release(s, 'a'), { reason: /scoutfs archive verify/ });
 });

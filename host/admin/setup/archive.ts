@@ -14,7 +14,7 @@ import { dirname, resolve } from 'node:path';
 import type { Policy, PolicyFile, TargetEffects } from '../../archiver.js';
 import {
   Context, archiveOn, editableCopy, hasArchivedObjects, openMountedVolume, openTarget,
-  testNewTargets,
+  checkLifecycle, testNewTargets,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
@@ -177,6 +177,7 @@ export async function checkUnclaimed(s: Setup, v: VolumePlan,
       const { errno, message } = asScoutfsError(e);
       throw errnoError(errno, withOptionAdvice(message));
     });
+    if (archive === null && s.args.flag('dry-run')) await checkLifecycle(effects, spec);
     if (archive === null) continue;
     if (own !== undefined) {
       if (archive === own.id && !await hasArchivedObjects(effects, spec)) continue;

@@ -186,6 +186,11 @@ export function hasArchivedObjects(effects: TargetEffects, spec: TargetSpec): Pr
   });
 }
 
+/** For commands that omit the write test of `testNewTargets`. @throws ExpiryError */
+export function checkLifecycle(effects: TargetEffects, spec: TargetSpec): Promise<void> {
+  return withTarget(effects, spec, async (target) => target.checkExpiry?.());
+}
+
 /** Tests keys, write access and lifecycle rules. It claims no target, and writes to no tape. */
 export async function testNewTargets(effects: TargetEffects, specs: readonly TargetSpec[]):
 Promise<void> {
@@ -309,6 +314,8 @@ export async function checkPolicyChange(ctx: Context, text: string, added: reado
         + 'add a target with another name and location, and let the agent fill it');
     }
     await withTarget(ctx.effects, spec, (t) => checkMarker(t, ctx.archive.id, formOf(spec)))
+      .then(() => checkLifecycle(ctx.effects, spec)
+        .catch((e: unknown) => { warnings.push(asScoutfsError(e).message); }))
       .catch((e: unknown) => {
         const { message } = asScoutfsError(e);
         // An outage must not prevent the change of policy that works around it.

@@ -19,8 +19,11 @@ import { UserFiles } from './user_files.js';
 const PART_POLLS = 10;
 
 /** The errors of a target can contain its address. */
-function resultOf(result: ReleaseResult): FileResult {
+export function resultOf(result: ReleaseResult): FileResult {
   if (result.outcome === 'released') return result.bytes === 0 ? {} : { bytes: result.bytes };
+  if (result.reason.includes("the bucket's lifecycle rule")) {
+    return { reason: 'a lifecycle rule would delete its copy; ask root to change that rule' };
+  }
   return { reason: result.outcome === 'unreachable'
     ? 'its copies cannot be checked now; try again later' : publicReason(result) };
 }

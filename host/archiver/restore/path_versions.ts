@@ -217,7 +217,8 @@ async function checkNewestChain({ store, warn }: Recovery): Promise<boolean> {
     return { gaps: [] };
   });
   if (gaps.length === 0) return false;
-  warn(`catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is missing or corrupt on all `
+  warn(store.refusalOf(gaps) ??
+    `catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is missing or corrupt on all `
     + "reachable targets; later versions are not listed, and need 'restore --allow-gaps'");
   return true;
 }

@@ -51,6 +51,22 @@ Promise<Report> {
   return report;
 }
 
+/** Adds to `errors` what has failed, except on the targets that the command did not select. */
+export async function checkCatalogue(ctx: Context, targets: readonly PooledTarget[],
+  errors: string[]): Promise<Awaited<ReturnType<typeof verifyCatalogue>> | null> {
+  const catalogue = await verifyCatalogue(ctx).catch((e: unknown) => {
+    if (isFatal(e)) throw e;
+    errors.push(messageOf(e));
+    return null;
+  });
+
+  const others = ctx.targets.all.filter((target) => !targets.includes(target));
+  const isNew = (error: string): boolean =>
+    !errors.includes(error) && !others.some(({ name }) => error.startsWith(`target ${name}:`));
+  errors.push(...new Set(catalogue?.errors.filter(isNew)));
+  return catalogue;
+}
+
 function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
   return withArchive(args, io, async (ctx) => {
     const [name, more] = args.rest();
@@ -67,11 +83,7 @@ function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
     for (const target of targets.filter((each) => !readable.includes(each))) {
       report.errors.push(`target ${target.name} was not verified: this host has no drive`);
     }
-    const catalogue = await verifyCatalogue(ctx).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      report.errors.push(messageOf(e));
-      return null;
-    });
+    const catalogue = await checkCatalogue(ctx, targets, report.errors);
     for (const { target, key } of report.bad) io.out(`bad      ${target} ${key}`);
     for (const { target, key } of report.unknown) io.out(`unknown  ${target} ${printable(key)}`);
     for (const error of report.errors) io.err(`scoutfs: archive verify: ${printable(error)}`);
