@@ -10,6 +10,7 @@ import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { pidPath, readSafe } from '../../host/env/os/proc.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { volumeOnHost } from '../lib/sbin.js';
+import { programPath } from '../lib/shared.js';
 import { until } from '../lib/until.js';
 
 const skip = skipWithoutFuse();
@@ -89,6 +90,11 @@ t.test('an unmount commits while an overlay holds the volume', { skip }, async (
   host.must('umount -l "$1"', merged);
   host.mount();
   tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n');
+
+  host.must('mount -t overlay -o "lowerdir=$1/a:$1/b" none "$2"', rig.mnt, merged);
+  tt.match(host.sh('node "$1" umount -t 20 "$2"', programPath('scoutfs'), rig.mnt),
+    { status: 0, err: /still held by an overlay/ }, '`scoutfs umount` does not wait for it');
+  host.must('umount -l "$1"', merged);
 });
 
 t.test('signals', { skip }, async (tt) => {

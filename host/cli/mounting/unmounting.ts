@@ -182,7 +182,9 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   }
   await detachStoppingAgents(clock, m, u, wait);
 
-  const remaining = await remainingUse(clock, m, u);
+  // An overlay does not end by itself, so waiting for it would only reach the timeout.
+  const remaining =
+    await remainingUse(clock, m, { ...u, untilUnused: u.untilUnused && !hasOverlay });
   if (remaining === null) {
     await wait.until(() => !daemonRuns(m), () => {
       const names = connection === null || !isHeld(connection) ? []
