@@ -1,6 +1,11 @@
 /** Lifecycle rules on MinIO: one that deletes archived objects stops releases, and no other. */
 import { writeFileSync } from 'node:fs';
 import t from 'tap';
+import { checkUnclaimed } from '../../../host/admin/setup/archive.js';
+import type { Setup } from '../../../host/admin/setup/plan.js';
+import type { VolumePlan } from '../../../host/admin/setup/volume.js';
+import { parsePolicy } from '../../../host/archiver/policy/parser.js';
+import { realEnv } from '../../../host/env/env.js';
 import { KEYS } from '../codec_rig.js';
 import { outcome, targetOf } from '../conformance.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
@@ -43,6 +48,17 @@ t.test('lifecycle rules', { skip: skipWithoutFuse() || skipWithoutMinio() }, asy
       await setRule(xml);
       t.equal(await check('p'), 'ok', xml);
     }
+  });
+
+  await t.test('a dry run of setup refuses the bucket', async (t) => {
+    const { targets } = parsePolicy(Buffer.from(`targets: {t: ${minio.target('p')}}`), 'test');
+    const setup = { io: { env: realEnv }, args: { flag: (name: string) => name === 'dry-run' } };
+    const plan = (): Promise<void> => checkUnclaimed(setup as unknown as Setup, {} as VolumePlan,
+      { testable: [...targets], givenFiles: new Map() });
+    await setRule(rule(''));
+    await t.rejects(plan(), RULE);
+    await setRule(rule('logs/'));
+    await t.resolves(plan());
   });
 
   await t.test('a rule that appears later, on an encrypted and locked target', async (t) => {
