@@ -7,11 +7,12 @@ import type { Call } from '../../../host/archiver/restore/user/calls.js';
 import { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
 import { remoteFileSystem } from '../../../host/archiver/restore/user/remote_tree.js';
 import { ServedTree } from '../../../host/archiver/restore/user/served_tree.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { catalogueJson } from '../../../host/cli/archive/recovery.js';
 import { printVersions } from '../../../host/cli/archive/versions.js';
 import type { Args, CommandIo } from '../../../host/cli/command.js';
 import { asScoutfsError, errnoError, publicError } from '../../../host/observe/errors.js';
-import { DIR, deleted, inode, line } from '../catalogue/crafted.js';
+import { DIR, deleted, inode, keyOf, line } from '../catalogue/crafted.js';
 import type { Options } from '../restore/archive.js';
 import { Archive, archived, sourceOf } from '../restore/archive.js';
 import { SimCluster } from '../sim_cluster.js';
@@ -70,6 +71,24 @@ t.test("a target's error goes to the log only", async (t) => {
   t.match(a.err, /f: no readable copy: ask root/);
   t.notMatch(a.err, 'near');
   t.match(log.join(), /target near: .*SHA-256/);
+});
+
+t.test("a target's refusal of a catalogue part goes to the log only", async (t) => {
+  const [a, log] = [new Archive(t), [] as string[]];
+  const own = line(3, DIR, [[2, 'own']], { uid: BOB.uid });
+  a.part([dir(DIR), own]);
+  a.part([dir(DIR)], { targets: [a.near] });
+  a.part([dir(DIR), own]);
+  a.part([dir(DIR), deleted(3)]);
+  a.part([dir(DIR)], { base: 5 });
+  a.near.onStep = ({ op, key }) => {
+    if (op === 'get' && key === keyOf(2)) throw new TargetError('refused', 'near', 'secret key');
+  };
+
+  const { report } = await a.restore(['d/own', 'd/other'], asBob({}, log));
+  t.match(a.err, /d\/own: .*ask root/);
+  t.notMatch(JSON.stringify(report.toJson()) + a.err, 'secret key');
+  t.match(log.join(), /catalogue part 2 cannot be read: target near: secret key/);
 });
 
 t.test('a user gets no bytes from a guessed offset in a repacked container', async (t) => {
