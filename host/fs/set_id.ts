@@ -64,9 +64,15 @@ export class SetIdRules {
   private lacksFlag(op: Op, caller: Caller, ino: number, valid: number): boolean {
     if (valid !== 0) return (valid & SET_SIZE) !== 0 && this.areLostBy(op, caller, ino);
 
+    if (!this.openFiles.isWritableHere(ino)) return false;
+    if (!this.wouldLose(op, ino, this.groupsOf(caller))) return false;
+
     // Any user can cause an empty SETATTR for any file, with chown(path, -1, -1).
-    return this.openFiles.isWritableHere(ino) && this.areLostBy(op, caller, ino) &&
-      this.calls.of(op, caller) !== 'chown';
+    const call = this.calls.of(op, caller);
+    if (call === 'chown') return false;
+
+    // If nfsd exports the overlay, all its clients have the mounter's uid.
+    return call === 'unknown' || !this.isPrivileged(op, caller);
   }
 
   private wouldLose(op: Op, ino: number, inGroup: InGroup): boolean {
@@ -74,9 +80,11 @@ export class SetIdRules {
     return keptBits(inode, inGroup) !== inode.mode;
   }
 
-  /** For a kernel thread such as nfsd, procfs shows its own capabilities, not its client's. */
+  /** procfs shows nfsd's own capabilities, not its client's. With `idmap` it supplies the uid. */
   private isPrivileged(op: Op, caller: Caller): boolean {
     if (!this.callers.capable(caller, CAP_FSETID)) return false;
-    return caller.uid === 0 || this.calls.of(op, caller) !== 'unknown';
+
+    const isRoot = caller.uid === 0 && this.callers.mayUseMappedRoot === undefined;
+    return isRoot || this.calls.of(op, caller) !== 'unknown';
   }
 }

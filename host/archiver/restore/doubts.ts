@@ -36,6 +36,7 @@ interface Session {
   outdated: Outdated | null;
   atMs: number | undefined;
   access: object | undefined;
+  redaction: { warning(text: string): string };
   warn: (message: string) => void;
   warnAnyUser: (message: string) => void;
 }
@@ -109,16 +110,22 @@ export class Doubts {
 
   /** @returns whether it has all files with a copy @throws CATALOGUE_GAP without `allowGaps` */
   async checkFlaws({ chain, invalidLines }: Snapshot, atMs?: number): Promise<boolean> {
-    const { store, access, warnAnyUser } = this.recovery;
+    const { store, access, redaction, warnAnyUser } = this.recovery;
     const { head, gaps, complete, partial = false } = chain;
     if (partial) {
       this.add('partial');
       warnAnyUser('the first scan of the volume had not finished: the catalogue has the '
         + 'files that were copied, and lacks some other files and directories');
     }
+    const refusal = store.refusalOf(gaps);
+    if (refusal !== null && this.o.allowGaps !== true) {
+      // A restore of several paths shows this message to a user, for the path that has failed.
+      const text = `${refusal}; restore access to that target, and run the command again`;
+      throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: redaction.warning(text) });
+    }
     const flaws = [
-      ...gaps.length === 0 ? [] : [`catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is `
-        + 'missing or corrupt on all reachable targets'],
+      ...gaps.length === 0 ? [] : [refusal ?? `catalogue part ${
+        gaps.map(numberOfId).reverse().join(', ')} is missing or corrupt on all reachable targets`],
       ...invalidLines === 0 ? [] : [`${invalidLines} catalogue lines are invalid`],
       ...complete || partial ? [] : ['the first scan of the volume had not finished'],
     ].join('; ');
