@@ -3,7 +3,9 @@
  *
  * A file has mode 0600 and loses its name as soon as it is open, so a kill leaves nothing behind.
  */
-import { accessSync, constants, statfsSync } from 'node:fs';
+import {
+  accessSync, appendFileSync, closeSync, constants, openSync, readSync, statfsSync, unlinkSync,
+} from 'node:fs';
 import { open, statfs, unlink } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -20,6 +22,19 @@ export interface ScratchFile {
 
 export interface Scratch {
   create(): Promise<ScratchFile>;
+}
+
+/** For code that cannot wait, such as the source of a btree that is being built. */
+export interface SyncScratchFile {
+  append(bytes: Uint8Array): void;
+  /** Fills `into` with bytes that have been appended. */
+  read(offset: number, into: Uint8Array): void;
+  close(): void;
+}
+
+export interface SyncScratch {
+  create(): SyncScratchFile;
+  freeBytes(): Promise<number>;
 }
 
 /** The statfs types of tmpfs and ramfs. */
@@ -46,10 +61,12 @@ function failed(e: unknown): never {
     `temporary file in ${scratchDir()}: ${strerrorNr(errno)}; set TMPDIR to another directory` });
 }
 
+const newPath = (): string => join(scratchDir(), `scoutfs-${realRandom.u64().toString(16)}`);
+
 /** Files in `scratchDir()`. */
 export const realScratch: Scratch = {
   async create() {
-    const path = join(scratchDir(), `scoutfs-${realRandom.u64().toString(16)}`);
+    const path = newPath();
     const file = await open(path, 'ax+', 0o600).catch(failed);
     await unlink(path).catch(async (e: unknown) => {
       await file.close();
@@ -72,6 +89,31 @@ export async function freeScratchBytes(): Promise<number> {
   const { bavail, bsize } = await statfs(scratchDir()).catch(failed);
   return bavail * bsize;
 }
+
+function orFailed<T>(call: () => T): T {
+  try {
+    return call();
+  } catch (e) {
+    return failed(e);
+  }
+}
+
+export const realSyncScratch: SyncScratch = {
+  freeBytes: freeScratchBytes,
+  create() {
+    const path = newPath();
+    const fd = orFailed(() => openSync(path, 'ax+', 0o600));
+    orFailed(() => { unlinkSync(path); });
+    return {
+      append(bytes) { orFailed(() => { appendFileSync(fd, bytes); }); },
+      read(offset, into) {
+        const length = orFailed(() => readSync(fd, into, 0, into.length, offset));
+        assert(length === into.length, 'a scratch file is read only where it was written');
+      },
+      close() { closeSync(fd); },
+    };
+  },
+};
 
 /** @param error thrown by an append that would make the open files exceed the limit */
 export function limitedScratch(scratch: Scratch, limitBytes: () => Promise<number>, error: Error):

@@ -86,6 +86,8 @@ export interface MkfsEnv {
   remark(stream: 'out' | 'err', text: string): void;
   /** Runs after all other checks, and throws if the devices must not be overwritten. */
   checkUnused?: () => Promise<void>;
+  /** Replaces the trees before the super block is written. @returns the one to write instead */
+  fill?: (empty: SuperBlock) => Promise<SuperBlock>;
 }
 
 function refuse(code: string, message: string): never {
@@ -348,7 +350,8 @@ Promise<SuperBlock> {
   await writeMetaBlocks(meta, plan);
   const sb = planSuper(plan);
   await writeSuper(data, newBlock('small'), sb);
-  const metaSuper = { ...sb, flags: FLAG_IS_META_BDEV };
+  const empty = { ...sb, flags: FLAG_IS_META_BDEV };
+  const metaSuper = await env.fill?.(empty) ?? empty;
   // Its flush makes the earlier blocks durable as well.
   await writeSuper(meta, newBlock('small'), metaSuper);
   return metaSuper;

@@ -30,7 +30,7 @@ import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Request, Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
-import { chooseFormat, formatLines } from './volume_format.js';
+import { formatLines } from './volume_format.js';
 import { checkUnchanged, createVolume, lossText, realLosses, saveLosses, setSlots, withoutExempt }
   from './volume_steps.js';
 
@@ -193,7 +193,8 @@ async function prepareVolume(run: Run, found: Survey): Promise<void> {
   await checkUnchanged(run, [found.meta, found.data]);
   if (!found.isResumed) beginJournal(run, found);
 
-  await createVolume(run, found.dump, chooseFormat(found.archive.volumeFormat));
+  await createVolume(run, found.dump, found.archive);
+  found.archive.plan?.close();
   advance(run, 'restore');
 }
 

@@ -7,7 +7,7 @@
  *   - a repetition skips nothing more, unless the archive or the caller knows later numbers
  */
 import { INO_MARGIN, nextInoAfterLoss } from '../../core/load_gap.js';
-import type { Clock } from '../../env/clock.js';
+import type { Clock, WallTime } from '../../env/clock.js';
 import { ownerRecords } from './owner_record.js';
 import type { PartStore } from './part_store.js';
 import type { Snapshot } from './snapshot.js';
@@ -43,6 +43,12 @@ function issuedOf(store: PartStore, other: Issued | null): Issued | null {
     ({ ino: Math.max(a.ino, b.ino), timeMs: Math.max(a.timeMs, b.timeMs) }));
 }
 
+/** For a volume that lacks all since those records. @param other as for `skipIssuedInos` */
+export function firstUnissuedIno(store: PartStore, other: Issued, now: WallTime): number {
+  const { ino, timeMs } = issuedOf(store, other) ?? other;
+  return nextInoAfterLoss(ino, now, now.sec * 1000 - timeMs);
+}
+
 /**
  * @param other what the caller knows besides the owner records
  * @param isBehind false if the volume has all that was archived. It can then lack only the last
@@ -55,11 +61,11 @@ export async function skipIssuedInos(d: SkipDeps, store: PartStore, other: Issue
   if (issued === null || volume.skipInos === undefined) return;
 
   const now = d.clock.now();
-  const unknownMs = isBehind ? now.sec * 1000 - issued.timeMs : 0;
   const least = issued.ino + INO_MARGIN;
 
   // Another mount may have skipped them, while this one still has earlier numbers in its pools.
   const hasSkipped = (await volume.nextIno?.() ?? 0) >= least;
-  const first = hasSkipped ? least : nextInoAfterLoss(issued.ino, now, unknownMs);
-  if (!await volume.skipInos(first)) d.loss(REUSE_TEXT);
+  const first =
+    isBehind ? firstUnissuedIno(store, issued, now) : nextInoAfterLoss(issued.ino, now, 0);
+  if (!await volume.skipInos(hasSkipped ? least : first)) d.loss(REUSE_TEXT);
 }

@@ -49,6 +49,8 @@ export interface SnapshotView extends Namespace, Pick<Snapshot, 'root'> {
 
 export interface SnapshotOptions extends ChainOptions {
   scratch: Scratch;
+  /** Leaves out the lines of all other inodes. */
+  only?: Pick<InoBitmap, 'has'> | undefined;
   progress?: (what: string, done: number, total: number, unit: string) => void;
 }
 
@@ -176,6 +178,7 @@ export class Snapshot {
 
   /** Sort key: inode number, then age, which is lower for a later line. */
   private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
+    const { only } = this.o;
     let partAge = 0;
     let quotaPart: string | undefined;
     this.chain = await readChain(store, this.o, async (part, done, total) => {
@@ -188,9 +191,13 @@ export class Snapshot {
         const ino = inoOfLine(line);
         if (ino === null) {
           onInvalid('line without an inode number');
-        } else if (byInode.add(hex(ino) + hex(partAge) + hex(lineAge--) + line)) {
-          await byInode.spill();
+          continue;
         }
+        if (only?.has(ino) === false) continue;
+
+        // A line keeps its whole block in memory.
+        const text = only === undefined ? line : Buffer.from(line).toString();
+        if (byInode.add(hex(ino) + hex(partAge) + hex(lineAge--) + text)) await byInode.spill();
       }
       this.o.progress?.('reading the catalogue', done, total, 'parts');
     });

@@ -158,6 +158,20 @@ function decodeState(revision: number, f: Fields): CatalogueState {
   };
 }
 
+const FIRST_STATE: CatalogueState =
+  { ...NO_CHAIN, revision: 0, next: 1, floor: 1, timeMs: 0, elapsedMs: 0, rebuilding: null };
+
+function xattrOf(state: CatalogueState): [name: string, value: Buffer] {
+  return [REVISION + String(state.revision), encodeJson({ format: STATE_FORMAT, ...state,
+    groups: state.groups.toString(), incomplete: state.incomplete.toString(),
+    deferred: [...state.deferred], revision: undefined })];
+}
+
+/** The state with which a volume is created if its rebuild from that part has begun offline. */
+export function rebuildingXattr(headId: string): [name: string, value: Buffer] {
+  return xattrOf({ ...FIRST_STATE, revision: 1, rebuilding: headId });
+}
+
 export async function openStateFile(volume: Volume, name: string): Promise<Inode> {
   const file = await volume.openPath(`${STATE_DIR}/${name}`);
   if (file !== null) return file;
@@ -180,10 +194,7 @@ export class StateFiles implements AsyncDisposable {
 
   async read(): Promise<CatalogueState> {
     const revision = Math.max(0, ...await this.revisions());
-    if (revision === 0) {
-      return { ...NO_CHAIN, revision, next: 1, floor: 1, timeMs: 0, elapsedMs: 0,
-        rebuilding: null };
-    }
+    if (revision === 0) return { ...FIRST_STATE };
     const fields = await getJson(this.file, REVISION + String(revision));
     return fields === null ? this.read() : decodeState(revision, fields);
   }
@@ -192,10 +203,7 @@ export class StateFiles implements AsyncDisposable {
   async swap(from: CatalogueState, changes: Partial<CatalogueState>):
   Promise<CatalogueState | null> {
     const state = { ...from, ...changes, revision: from.revision + 1 };
-    const value = encodeJson({ format: STATE_FORMAT, ...state, groups: state.groups.toString(),
-      incomplete: state.incomplete.toString(), deferred: [...state.deferred],
-      revision: undefined });
-    if (!await this.file.setXattr(REVISION + String(state.revision), value, 'create')) return null;
+    if (!await this.file.setXattr(...xattrOf(state), 'create')) return null;
     // The create also succeeds when that revision has come and gone.
     const revisions = await this.revisions();
     const highest = Math.max(...revisions);

@@ -18,7 +18,7 @@ import { includes, lastOfEachTimeline } from '../catalogue/tips.js';
 import { foreignParts, positionOf, wholeOrigin } from '../catalogue/volume_origin.js';
 import { TIMELINE_VERSION } from '../policy/agent_version.js';
 import type { Recovery } from '../restore/recovery.js';
-import { hasJumped } from '../state/counters.js';
+import { firstSeqOf, hasJumped } from '../state/counters.js';
 import type { Origin } from '../state/origin.js';
 import type { ForkPoint, RecoveryState } from '../state/recovery.js';
 import { readAdopted, readRecovery } from '../state/recovery.js';
@@ -104,7 +104,7 @@ async function findForkPoint(ctx: Context, seq: bigint, earlierSeqs: readonly bi
   const { partMs } = await ctx.catalogue.status();
   const { seq: coveredSeq, unscannedSeq } = await ctx.catalogue.coverage();
 
-  const beforeLoad = earlierSeqs.filter((each) => hasJumped(each, seq))
+  const beforeLoad = [await firstSeqOf(ctx.state), ...earlierSeqs.filter((s) => hasJumped(s, seq))]
     .reduce((max, each) => (each > max ? each : max), coveredSeq);
   const isLoaded = hasJumped(beforeLoad, seq);
   // A former owner keeps all that it has written since its last part.

@@ -133,7 +133,7 @@ export class Holdings {
   }
 
   /** That of the record's worst segment. */
-  async availability({ segments }: FileRecord): Promise<Availability> {
+  async availability({ segments }: Pick<FileRecord, 'segments'>): Promise<Availability> {
     let worst = REACHABLE;
     for (const segment of segments) {
       if (this.check !== null && await this.check.confirms(segment)) continue;
@@ -141,6 +141,13 @@ export class Holdings {
       if (rankOf(each) > rankOf(worst)) worst = each;
     }
     return worst;
+  }
+
+  /** Whether each segment in a container is `reachable`. It also calls `onTwins`. */
+  async isWhole(id: bigint): Promise<boolean> {
+    const c = await this.container(id);
+    return (c.purged?.size ?? 0) === 0 &&
+      c.copies.some((copy) => copy.gaps.length === 0 && this.ofCopy(c, copy, 0) === REACHABLE);
   }
 
   /** The time of the record's purge mark; null if it has none. */
@@ -299,7 +306,7 @@ export class Holdings {
     if (isPurged(c, segment) && this.inUse.get(c.id)?.has(segment.at) !== true) return PURGED;
 
     const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
-      .map((copy) => this.ofCopy(c, copy, segment)).sort((a, b) => rankOf(a) - rankOf(b));
+      .map((copy) => this.ofCopy(c, copy, segment.at)).sort((a, b) => rankOf(a) - rankOf(b));
     if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
     return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
   }
@@ -310,7 +317,8 @@ export class Holdings {
     return [...c.scans.values()].some((scan) => scan?.hashes.has(sha256));
   }
 
-  private ofCopy(c: Container, copy: Copy, segment: Segment): Availability {
+  /** @param at the position of the segment */
+  private ofCopy(c: Container, copy: Copy, at: number): Availability {
     const { target, key } = copy;
     const where = `target ${target}: ${key}`;
     if (!this.up.has(target)) {
@@ -326,7 +334,7 @@ export class Holdings {
       return { reach: 'down', reason: this.recovery.redaction.reason(locked) };
     }
     if (isReadable(copy) && listed.size === storedOf(copy).size) return REACHABLE;
-    if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
+    if (c.tested.get(at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',
       reason: `${where} ${isReadable(copy) ? 'has the wrong size' : 'is marked bad'}` };
   }

@@ -35,6 +35,9 @@ export function databaseOf(name: string): string | undefined {
   return suffix === undefined ? undefined : name.slice(0, -suffix.length);
 }
 
+/** The names of the journals that a database can have. */
+export const journalsOf = (name: string): string[] => JOURNAL_SUFFIXES.map((each) => name + each);
+
 /** The last time at which a copy shows the contents with that mtime. A merge hides that time. */
 export function copiedMs(line: InodeLine, mtime: bigint): number {
   return recordsOf(line)
@@ -131,8 +134,7 @@ export class RestoredPairs {
 async function laterPartner(directory: TreeDirectory, name: string, untilMs: number):
 Promise<{ name: Buffer; mtimeMs: number } | null> {
   const database = databaseOf(name);
-  const partners =
-    database === undefined ? JOURNAL_SUFFIXES.map((each) => name + each) : [database];
+  const partners = database === undefined ? journalsOf(name) : [database];
 
   for (const partner of partners.map((each) => Buffer.from(each, 'latin1'))) {
     await using entry = await unless(directory.openEntry(partner), 'ENOENT', 'ENAMETOOLONG');

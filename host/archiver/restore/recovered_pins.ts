@@ -49,6 +49,13 @@ export function withoutAgentChanges(inode: InodeLine, nowMs: number): InodeLine 
   return { ...inode, xattrs };
 }
 
+/** @returns null unless that is the xattr of a user's pin or stage request */
+export function pinOwnerOf(name: string): number | null {
+  const prefix = PREFIXES.find((each) => name.startsWith(each));
+  const uid = prefix === undefined ? NaN : Number(name.slice(prefix.length));
+  return Number.isSafeInteger(uid) ? uid : null;
+}
+
 export class PinOwners {
   private readonly uids = new Set<number>();
 
@@ -57,9 +64,8 @@ export class PinOwners {
   /** @param names of the xattrs of one inode */
   async note(names: Iterable<string>): Promise<void> {
     for (const name of names) {
-      const prefix = PREFIXES.find((each) => name.startsWith(each));
-      const uid = prefix === undefined ? NaN : Number(name.slice(prefix.length));
-      if (!Number.isSafeInteger(uid) || this.uids.has(uid)) continue;
+      const uid = pinOwnerOf(name);
+      if (uid === null || this.uids.has(uid)) continue;
 
       this.uids.add(uid);
       await this.enter(uid);

@@ -13,6 +13,8 @@ import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Place } from './report.js';
 
+export const LOST_AND_FOUND = 'lost+found';
+
 /** An entry and where it comes from. */
 export interface Item extends Entry {
   /** In the destination. */
@@ -72,7 +74,7 @@ export async function* stepsOf(snapshot: Namespace, top: Item, visited: InoBitma
 /** An entry for the directory of the strays, under a name that the catalogue allows. */
 async function lostAndFound(snapshot: Snapshot, root: InodeLine): Promise<Entry> {
   for (let n = 0; ; n++) {
-    const name = Buffer.from(n === 0 ? 'lost+found' : `lost+found.${n}`);
+    const name = Buffer.from(n === 0 ? LOST_AND_FOUND : `${LOST_AND_FOUND}.${n}`);
     const entry = await snapshot.lookup([name]);
     if (entry === null) {
       return { name, nlink: 1, inode: { ...root, mode: 0o40700, uid: 0, gid: 0, xattrs: [] } };

@@ -5,6 +5,8 @@
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
 import type { Volume } from '../volume/volume.js';
+import { STATE } from './keys.js';
+import type { State } from './state.js';
 
 export interface Counters {
   seq: bigint;
@@ -20,4 +22,9 @@ export async function readCounters(volume: Volume): Promise<Counters> {
   await using file = hasJumped(0n, seq) ? await volume.tempFile() : null;
   // A rebuild can have skipped as many numbers as a load does.
   return { seq, ino: await file?.ino() ?? BigInt(await volume.nextIno?.() ?? 0) };
+}
+
+/** The seq with which the volume was created. A jump up to that is no load. */
+export async function firstSeqOf(state: State): Promise<bigint> {
+  return (await state.get(STATE.firstSeq))?.seq ?? 0n;
 }

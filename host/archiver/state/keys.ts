@@ -54,6 +54,11 @@ export const STATE = {
       + '`spare`',
     ifLost: restored('it is copied from `spare`'),
   }),
+  firstSeq: stateKey('arc.first_seq', {
+    decode: advisory(object({ seq: u64Of })),
+    meaning: 'the `seq` with which `recover` has created the volume, if it has written it offline',
+    ifLost: gone('until its first base, the volume is treated as a loaded dump'),
+  }),
   sources: stateKey('arc.sources', {
     decode: advisory(object({ files: list(tuple(textOf, textOf)) })),
     meaning: 'for the last 100 policy `files` that were stored: the id in the revision line, and '

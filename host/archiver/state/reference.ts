@@ -22,6 +22,7 @@ export const FAMILIES: Readonly<Record<string, readonly Family[]>> = {
   journal: Object.values(xattrs.ON_JOURNAL),
   changes: Object.values(xattrs.ON_CHANGES),
   places: Object.values(xattrs.ON_PLACES),
+  residue: Object.values(xattrs.ON_RESIDUE),
   spare: Object.values(xattrs.ON_SPARE),
 };
 

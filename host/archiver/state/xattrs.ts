@@ -371,6 +371,14 @@ export const ON_PLACES = {
   }),
 };
 
+export const ON_RESIDUE = {
+  page: family('arc.residue.PAGE', 'archiver/recovery/offline/residue.ts', {
+    meaning: 'until `recover` has verified a volume that it has written offline: the inodes of '
+      + 'the catalogue that are left to the rebuild on the mount, and the counts of the others',
+    ifLost: gone('without the file, the rebuild walks the whole catalogue'),
+  }),
+};
+
 /** The directory `spare`. It also has copies of some xattrs of `state`. */
 export const ON_SPARE = {
   head: family('arc.head', 'archiver/catalogue/state.ts', {

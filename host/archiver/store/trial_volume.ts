@@ -7,14 +7,14 @@
  * be the last of a version that the present owner expires.
  */
 import { isNotOwner } from '../catalogue/catalogue.js';
-import { hasJumped } from '../state/counters.js';
+import { firstSeqOf, hasJumped } from '../state/counters.js';
 import type { Tenure } from '../state/tenure.js';
 import { isInherited, readTenure, volumeName } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
 import type { Context } from './context.js';
 
 /** @returns null unless the volume is a trial volume */
-export async function trialTenure({ catalogue, volume }: Context): Promise<Tenure | null> {
+export async function trialTenure({ catalogue, state, volume }: Context): Promise<Tenure | null> {
   const tenure = await readTenure(volume);
   if (tenure === null || (tenure.isDrill !== true && tenure.after === undefined)) return null;
 
@@ -22,7 +22,7 @@ export async function trialTenure({ catalogue, volume }: Context): Promise<Tenur
   if (head !== null || rebuilding !== null) return null;
 
   const isClone = tenure.volume !== await volumeName(volume, tenure.volume);
-  const isLoaded = hasJumped(0n, (await volume.stat()).committedSeq);
+  const isLoaded = hasJumped(await firstSeqOf(state), (await volume.stat()).committedSeq);
   if (isClone || isLoaded) return null;
 
   const isOwner = tenure.isDrill !== true && (await catalogue.ownership()).owned;

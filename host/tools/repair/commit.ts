@@ -15,7 +15,6 @@ import { BLOCK_LG_SIZE, DATA_EXTENT_TYPE, DataExtentVal, FS_ZONE, INODE_TYPE, ME
   '../../core/format.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
-import { writeParts } from '../../env/device.js';
 import { ScoutfsError, assert } from '../../observe/errors.js';
 import { checkBlock, writeBlock } from '../../disk/block.js';
 import { viewOf } from '../../util/bytes.js';
@@ -26,6 +25,7 @@ import { KEY_TYPE, KEY_ZONE, num } from '../check/keys.js';
 import { dataStandIn } from '../dump/save.js';
 import { withReadahead } from '../../disk/read_only.js';
 import type { BlockSink } from '../rewrite/out.js';
+import { withDeviceSink } from '../rewrite/out.js';
 import { quorumBlocks, superBlockOf, writeVolume } from '../rewrite/rewrite.js';
 import type { MakeStage, RebuildOptions, Rebuilt } from '../rewrite/rewrite.js';
 import { OFFLINE_SEQ } from '../../disk/super.js';
@@ -33,10 +33,6 @@ import type { Edits } from './edits.js';
 import { tagOf } from './scan.js';
 import { withSmallBlocks, withoutTrees } from './supers.js';
 
-/** Maximum concurrent writes. */
-const WRITES_MAX = 4;
-/** Adjacent blocks go out in one write. */
-const RUN_BLOCKS_MAX = 16;
 /** With this many bytes of items per new block, the estimate also covers everything derived. */
 const ITEM_BYTES_PER_BLOCK = 16384;
 const FIXED_BLOCKS = 2048;
@@ -119,29 +115,13 @@ function assertWritable({ options, sb }: Build, blkno: number, block: Uint8Array
 
 /** Writes the large blocks and makes them durable. @returns the super block that they need */
 export async function writeTrees(b: Build, onProgress: Progress): Promise<SuperBlock> {
-  const underWay: Promise<void>[] = [];
-  const run: Uint8Array[] = [];
-  let start = 0;
-  const writeRun = async (): Promise<void> => {
-    const write = writeParts(b.target, start * BLOCK_LG_SIZE, run.splice(0));
-    write.catch(() => undefined);
-    if (underWay.push(write) >= WRITES_MAX) await underWay.shift();
-  };
-  try {
-    const { sb } = await build(b, {
-      write: async (blkno, block) => {
-        assertWritable(b, blkno, block);
-        if (blkno !== start + run.length || run.length === RUN_BLOCKS_MAX) await writeRun();
-        if (run.push(block) === 1) start = blkno;
-      },
-    }, onProgress);
-    await writeRun();
-    await Promise.all(underWay);
-    await b.target.flush();
-    return sb;
-  } finally {
-    await Promise.allSettled(underWay);
-  }
+  const { sb } = await withDeviceSink(b.target, (sink) => build(b, {
+    write: (blkno, block) => {
+      assertWritable(b, blkno, block);
+      return sink.write(blkno, block);
+    },
+  }, onProgress));
+  return sb;
 }
 
 /** Checks the volume that `sb` would make. @throws REPAIR_FAILED (EUCLEAN) */

@@ -5,16 +5,52 @@
  * block is referenced before it has its number, so a tree's root has the greatest one. Spec:
  * dump.md 5.
  */
-import { META_DEV_START_BLKNO } from '../../core/format.js';
+import { BLOCK_LG_SIZE, META_DEV_START_BLKNO } from '../../core/format.js';
 import type { BlockRef } from '../../core/format.js';
+import type { Device } from '../../env/device.js';
+import { writeParts } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { sealBlock } from '../../disk/block.js';
 import { MemoryBudget } from '../check/memory.js';
 import { Table } from '../check/table.js';
 
+/** Maximum concurrent writes. */
+const WRITES_MAX = 4;
+/** Adjacent blocks go out in one write. */
+const RUN_BLOCKS_MAX = 16;
+
 /** Takes finished large blocks in ascending order. */
 export interface BlockSink {
   write(blkno: number, block: Uint8Array): Promise<void>;
+}
+
+/** Calls `use` with a sink that writes to a device, and makes the blocks durable. */
+export async function withDeviceSink<T>(dev: Device, use: (sink: BlockSink) => Promise<T>):
+Promise<T> {
+  const underWay: Promise<void>[] = [];
+  const run: Uint8Array[] = [];
+  let start = 0;
+  const writeRun = async (): Promise<void> => {
+    const write = writeParts(dev, start * BLOCK_LG_SIZE, run.splice(0));
+    write.catch(() => undefined);
+    if (underWay.push(write) >= WRITES_MAX) await underWay.shift();
+  };
+
+  try {
+    const result = await use({
+      write: async (blkno, block) => {
+        const isApart = run.length > 0 && blkno !== start + run.length;
+        if (isApart || run.length === RUN_BLOCKS_MAX) await writeRun();
+        if (run.push(block) === 1) start = blkno;
+      },
+    });
+    await writeRun();
+    await Promise.all(underWay);
+    await dev.flush();
+    return result;
+  } finally {
+    await Promise.allSettled(underWay);
+  }
 }
 
 /** Where and how a repair writes, on a device that still holds the old trees. */

@@ -1,0 +1,56 @@
+/**
+ * `recover` writes the plain inodes offline, and the result is that of a rebuild on the mount: in
+ * every field of every inode, in the totals and ledgers, and in the report.
+ *
+ * `offline/catalogue.ts` generates the catalogues, and `offline/judge.ts` compares the volumes.
+ */
+import t from 'tap';
+import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+import { seedRange } from '../lib/seeds.js';
+
+const skip = skipWithoutRecoverHost();
+
+const STEPS = String.raw`
+tool() { node ${new URL('./offline/main.js', import.meta.url).pathname} "$@"; }
+
+format() { scoutfs mkfs -A -V $FORMAT -Q 0,127.0.0.1,17000 "$@"; }
+
+# Arguments: the seed, and the format version.
+disaster() {
+  FORMAT=$2; format /dev/meta /dev/data
+  exits 3 scoutfs setup $OLD $TARGETS $DIR | tail -n 1
+  echo data >$DIR/real; archive; lose_host
+  tool generate /backup/near $1 /scratch/facts $FORMAT
+  cp -a /backup/near /scratch/near
+}
+
+# Keeps the metadata and the report under a name, and undoes the recovery.
+keep() {
+  cp $CONFIG/recovery-*.txt /scratch/$1.txt
+  scoutfs umount $DIR; scoutfs check -q /dev/newmeta /dev/newdata
+  tool save /dev/newmeta /scratch/$1.items
+  rm -r $CONFIG /backup/near; : >/etc/fstab; cp -a /scratch/near /backup/near; blank newmeta newdata
+}
+
+# An empty volume is filled on its mount.
+mounted_route() {
+  format /dev/newmeta /dev/newdata
+  recover 4 --yes --force $KIT $NEW $DIR; keep mounted
+}
+offline_route() { recover 4 --yes --no-dump $KIT $NEW $DIR; keep offline; }
+`;
+
+for (const seed of seedRange(1)) {
+  t.test(`both routes agree, and a wrong field is detected: seed ${seed}`, { skip }, async (t) => {
+    passes(t, `${STEPS}
+      disaster ${seed} 2; offline_route; mounted_route
+      tool volumes /scratch; tool reports /scratch; tool mutate /scratch`);
+  });
+
+  t.test(`they agree after kills, in format version 1: seed ${seed}`, { skip }, async (t) => {
+    passes(t, `${STEPS}
+      disaster ${seed + 1000} 1; mounted_route
+      recover_with_kills 4 --yes --no-dump $KIT $NEW $DIR; keep offline
+      tool volumes /scratch`);
+  });
+}
