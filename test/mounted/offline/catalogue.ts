@@ -295,7 +295,9 @@ class Generator {
     file('plain', db, 'c.db', at(1n));
     file('plain', db, 'c.db-wal', at(2n));
 
-    file('renumbered', gone, 'purged', this.small('purged', {}, true));
+    // A file of the newest part has outlived the purge, but an earlier version has not.
+    file('renumbered', gone, 'outlived', this.small('purged', {}, true));
+    older.push(file('renumbered', gone, 'purged', this.small('purged', { version: 3n }, true)));
     file('renumbered', gone, 'dropped', this.small('repacked', {}, true));
     file('renumbered', gone, 'missing', this.small('missing'));
     file('renumbered', gone, 'inconsistent', this.small('whole', { inconsistentMs: 1 }));

@@ -22,7 +22,7 @@ import { differences, reportLines } from './judge.js';
 /** Each case that the generator has must show in the report. */
 const REPORTED = [/log\.gz: its 100 bytes had not been copied/, /log: was deleted, and is put back/,
   /a\.db: older version/, /a\.db-wal: this journal/, /b\.db-wal: this journal/,
-  /purged: it was purged/, /dropped: its data is no longer/, /missing: no good copy/,
+  /purged: its 100 bytes had not/, /dropped: its data is no longer/, /missing: no good copy/,
   /inconsistent: possibly inconsistent/, /conflict: its bytes differed/, /In lost\+found: \d+/,
   /lacks some of its xattrs/, /cannot set xattr/];
 
