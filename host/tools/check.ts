@@ -111,7 +111,7 @@ function checkTrees(dev: Device, sb: SuperBlock, report: Reporter, opts: CheckOp
   const { ledger } = ctx;
   // With an unreadable block of items, no mismatch would be reported.
   if (ledger.uneven && (ctx.gaps.length === 0 || ctx.unreadBlocks === 0)) {
-    ledger.startCollecting();
+    ledger.startCollecting(ctx.unreadSrchBlocks > 0);
     walkVolume(quiet({ ledger }));
   }
   reportMismatches(ctx, ledger, walk.fs.leaked);

@@ -67,7 +67,7 @@ export function partitionBitsFor(blocks: number, memory: MemoryBudget): number {
 
 export class Ledger {
   private readonly sums: Int32Array;
-  /** In the second walk: the matches without an uneven partition. */
+  /** In the second walk: the matches that are skipped, or have no uneven partition. */
   private isEven: Set<Match> | null = null;
   private collected: Map<string, Element> | null = null;
   /** Some elements were not remembered; the mismatches that are reported are still exact. */
@@ -117,12 +117,17 @@ export class Ledger {
     return this.sums.some((s) => s !== 0);
   }
 
-  /** Starts the second walk. */
-  startCollecting(): void {
+  /**
+   * Starts the second walk.
+   * @param skipsSrch for a caller that does not use the mismatches of srch entries. After the loss
+   *   of a srch file, there is one for each archived file.
+   */
+  startCollecting(skipsSrch = false): void {
     this.collected = new Map();
     const words = WORDS << this.partitionBits;
     this.isEven = new Set(MATCHES.filter((_, m) =>
       this.sums.subarray(m * words, (m + 1) * words).every((s) => s === 0)));
+    if (skipsSrch) this.isEven.add('srch/xattr');
   }
 
   get collecting(): boolean {

@@ -135,6 +135,16 @@ export class HashTable extends Table {
     return (this.slots[slot] ?? 0) - 1;
   }
 
+  /** Keeps the pages, so the next rows do not start as zeros. */
+  clear(): void {
+    if (this.length === 0) return;
+
+    this.length = 0;
+    this.memory.release((this.slots.length - SLOTS_LEAST) * this.slots.BYTES_PER_ELEMENT);
+    if (this.slots.length > SLOTS_LEAST) this.slots = new Uint32Array(SLOTS_LEAST);
+    else this.slots.fill(0);
+  }
+
   private slotOf(v: DataView, k: number): number {
     const { slots, keyBytes } = this;
     let hash = 0;
@@ -159,6 +169,48 @@ export class HashTable extends Table {
     }
   }
 }
+
+/**
+ * The ids of one inode's xattrs; the catalogue has one xattr for each directory of the volume.
+ * Ids are allocated in sequence, so they share rows: first id / 64 as a double 8 | bitmap 8.
+ */
+export class XattrIds {
+  private readonly rows: HashTable;
+  private readonly key = new DataView(new ArrayBuffer(8));
+
+  constructor(memory: MemoryBudget) {
+    this.rows = new HashTable(8, 16, memory, 'the xattr ids of one inode');
+  }
+
+  has(id: number): boolean {
+    const row = this.rows.find(this.keyOf(id), 0);
+    return row !== -1 && (this.rows.byte(row, byteOfId(id)) & bitOfId(id)) !== 0;
+  }
+
+  /** @returns false if the set already has the id */
+  add(id: number): boolean {
+    const { rows } = this;
+    const newRow = rows.length;
+    const row = rows.insert(this.keyOf(id), 0);
+    if (row === newRow) rows.set(row, 8, 0);
+
+    const bits = rows.byte(row, byteOfId(id));
+    rows.setByte(row, byteOfId(id), bits | bitOfId(id));
+    return (bits & bitOfId(id)) === 0;
+  }
+
+  clear(): void {
+    this.rows.clear();
+  }
+
+  private keyOf(id: number): DataView {
+    this.key.setFloat64(0, Math.floor(id / 64), true);
+    return this.key;
+  }
+}
+
+const byteOfId = (id: number): number => 8 + ((id & 63) >>> 3);
+const bitOfId = (id: number): number => 1 << (id & 7);
 
 /** Byte strings shorter than 64 KiB, each after its length and within one page. */
 export class Blobs {

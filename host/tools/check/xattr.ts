@@ -19,6 +19,7 @@ import { crc32c } from '../../core/crc32c.js';
 import { fnv1a64 } from '../../core/hash.js';
 import type { Context } from './context.js';
 import type { FindingId } from './report.js';
+import { XattrIds } from './table.js';
 import type { TotalTable } from './totl.js';
 
 const CRC_INIT = 0xffffffff;
@@ -28,8 +29,6 @@ const TAG_CHARS = 5;
 const NUMBER_MAX_CHARS = 23;
 const MAX64 = 0xffffffffffffffffn;
 const ENTRY_BYTES = 24;
-/** Rough cost of remembering one xattr of the current inode. */
-const ID_BYTES = 100;
 const PREFIXES = ['user.', 'trusted.', 'security.', TAGGED_PREFIX];
 const ACL_NAMES = ['system.posix_acl_access', 'system.posix_acl_default'];
 
@@ -124,7 +123,7 @@ export class XattrCheck {
   private ino = 0;
   private nextId = 0;
   private deleting = false;
-  private readonly ids = new Set<number>();
+  private readonly ids: XattrIds;
   /** The xattr whose parts are being visited. */
   private hash = -1;
   private id = -1;
@@ -135,14 +134,15 @@ export class XattrCheck {
   private names = new Set<string>();
   private readonly entry = new DataView(new ArrayBuffer(ENTRY_BYTES));
 
-  constructor(private readonly ctx: Context, private readonly totals: TotalTable) {}
+  constructor(private readonly ctx: Context, private readonly totals: TotalTable) {
+    this.ids = new XattrIds(ctx.memory);
+  }
 
   begin(ino: number, nextId: number, deleting: boolean): void {
     this.ino = ino;
     this.nextId = nextId;
     this.deleting = deleting;
-    this.ctx.memory.release(this.ids.size * ID_BYTES);
-    if (this.ids.size > 0) this.ids.clear();
+    this.ids.clear();
     this.hash = -1;
     this.id = -1;
     this.open = false;
@@ -192,11 +192,9 @@ export class XattrCheck {
   private openXattr(v: DataView, k: number, o: number, len: number): boolean {
     this.ctx.summary.xattrs++;
     this.nextPart = 0;
-    if (this.id >= this.nextId || this.ids.has(this.id)) {
+    if (!this.ids.add(this.id) || this.id >= this.nextId) {
       this.bad('CHK_XATTR_ID', `has an id that is used twice or not below ${this.nextId}`, v, k);
     }
-    if (!this.ids.has(this.id)) this.ctx.memory.charge(ID_BYTES, 'the xattrs of one inode');
-    this.ids.add(this.id);
     const valLen = len < Xattr.size ? 0 : v.getUint16(o, true);
     const nameLen = len < Xattr.size ? 0 : v.getUint8(o + 2);
     if (nameLen === 0 || Xattr.size + nameLen > len || v.getUint8(o + 3) !== 0

@@ -24,6 +24,7 @@ import type { Xattrs } from './xattrs.js';
 export const ACCESS_ACL = 'system.posix_acl_access';
 const DEFAULT_ACL = 'system.posix_acl_default';
 const CAPABILITIES = 'security.capability';
+export const ACCESS_XATTRS = [ACCESS_ACL, DEFAULT_ACL, CAPABILITIES];
 /** The permissions of the group and of others. */
 export const OTHERS = 0o077;
 const SET_ID = 0o6000;

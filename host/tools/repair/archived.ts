@@ -44,6 +44,9 @@ export function recordVersion(name: string): number | null {
   return version === undefined ? null : Number(version);
 }
 
+export const isRecordOrLedgerXattr = (name: string): boolean =>
+  RECORD.test(name) || LEDGER_XATTR.test(name);
+
 /** @returns null if it is malformed */
 function parseRecord(value: Buffer): FileRecord | null {
   try {

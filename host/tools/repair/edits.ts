@@ -6,20 +6,20 @@
  *   - the three items of a link are added and dropped together
  *   - every inode whose items or links change is in `dirty` until it has been settled again
  */
-import { FS_ZONE, XATTR_TOTL_ZONE } from '../../core/format.js';
+import { FS_ZONE, XATTR_TOTL_ZONE, XATTR_TYPE } from '../../core/format.js';
 import { compareKeyBytes } from '../../core/keys.js';
 import { assert } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import { Forest } from '../check/forest.js';
-import { KEY_ZONE } from '../check/keys.js';
+import { KEY_TYPE, KEY_ZONE, num } from '../check/keys.js';
 import { TotalTable } from '../check/totl.js';
 import { itemOf } from '../rewrite/source.js';
 import type { Item } from '../rewrite/tree.js';
 import { rangeOfChild, rangesOf } from './gaps.js';
 import { derivedIds, isFirstPart, shareOf } from './inode.js';
 import type { Trees } from './trees.js';
-import { VERSION_BYTES, byId, firstOfId, idAt, keyOf, linkIds, linkIn, linkValue, zoneOfId }
-  from './version.js';
+import { VERSION_BYTES, byId, firstOfId, idAt, keyOf, linkIds, linkIn, linkValue, typeRange,
+  zoneOfId } from './version.js';
 import type { Id, IdRange, Link, Stored, Version } from './version.js';
 
 const NOTHING = new Uint8Array(0);
@@ -30,10 +30,12 @@ type Change = Omit<Item, 'value'> & Pick<Version, 'value'>;
 export class Edits {
   readonly dirty = new Set<number>();
   private readonly changes = new Map<Id, Version>();
+  /** Inodes whose xattrs in the trees are all removed, without a change for each. */
+  private readonly withoutXattrs = new Set<number>();
   private readonly totals: TotalTable;
 
   /** @param seq for new items; greater than every seq in the volume */
-  constructor(private readonly trees: Trees, public seq = 0) {
+  constructor(readonly trees: Trees, public seq = 0) {
     this.totals = new TotalTable(trees.memory);
   }
 
@@ -60,11 +62,28 @@ export class Edits {
     for (const [version, isNew] of [[old, false], [item, true]] as const) {
       if (version === undefined) continue;
       this.set(isNew ? version : { ...version, value: null });
-      if (zoneOfId(version.id) !== FS_ZONE) continue;
-      for (const id of derivedIds(version)) this.mark(id, isNew);
-      if (isFirstPart(version.id)) this.count(version.value, isNew ? 1n : -1n);
+      if (zoneOfId(version.id) === FS_ZONE) this.updateDerived(version, isNew);
     }
   }
+
+  /** Removes all xattrs of an inode, however many it has. */
+  removeXattrs(ino: number): void {
+    for (const item of this.within([typeRange(FS_ZONE, ino, XATTR_TYPE)])) {
+      this.changes.delete(item.id);
+      this.updateDerived(item, false);
+    }
+    this.withoutXattrs.add(ino);
+  }
+
+  private updateDerived(item: Stored, exists: boolean): void {
+    for (const id of derivedIds(item)) this.mark(id, exists);
+    if (isFirstPart(item.id)) this.count(item.value, exists ? 1n : -1n);
+  }
+
+  /** Whether an item in the trees is left out. Totals are counted anew. */
+  private readonly isDropped = ({ key }: Item): boolean => key[KEY_ZONE] === XATTR_TOTL_ZONE
+    || (this.withoutXattrs.size > 0 && key[KEY_ZONE] === FS_ZONE && key[KEY_TYPE] === XATTR_TYPE
+      && this.withoutXattrs.has(num(viewOf(key), 0)));
 
   link(link: Link, exists: boolean): void {
     const value = exists ? linkValue(link) : null;
@@ -85,7 +104,7 @@ export class Edits {
   all(onProgress?: (done: number, total: number) => void): Generator<Item> {
     assert(this.dirty.size === 0, 'every changed inode is settled before the items are written');
     const forest = new Forest(this.trees.context({}, { onProgress }), this.trees.logs, Infinity);
-    return merged(forest, this.changesAndTotals());
+    return merged(forest, this.changesAndTotals(), this.isDropped);
   }
 
   private *changesAndTotals(): Generator<Change, undefined> {
@@ -104,7 +123,8 @@ export class Edits {
         chain.filter(({ first, last }) => ranges.overlaps(first, last))),
     });
     const changes = inOrder([...this.changes.values()].filter(({ id }) => ranges.overlaps(id)));
-    for (const { key, seq, value } of merged(new Forest(ctx, this.trees.logs, Infinity), changes)) {
+    const forest = new Forest(ctx, this.trees.logs, Infinity);
+    for (const { key, seq, value } of merged(forest, changes, this.isDropped)) {
       const id = idAt(viewOf(key), 0);
       if (ranges.overlaps(id)) yield { id, seq, value: value.slice() };
     }
@@ -115,7 +135,8 @@ function* inOrder(changes: Version[]): Generator<Change, undefined> {
   for (const { id, seq, value } of changes.sort(byId)) yield { key: keyOf(id), seq, value };
 }
 
-function* merged(forest: Forest, pending: Iterator<Change, undefined>): Generator<Item> {
+function* merged(forest: Forest, pending: Iterator<Change, undefined>,
+  isDropped: (item: Item) => boolean): Generator<Item> {
   let next = pending.next().value;
   while (forest.next()) {
     const item = itemOf(forest);
@@ -125,7 +146,7 @@ function* merged(forest: Forest, pending: Iterator<Change, undefined>): Generato
       next = pending.next().value;
       if (order === 0) break;
     }
-    if (order !== 0 && item.key[KEY_ZONE] !== XATTR_TOTL_ZONE) yield item;
+    if (order !== 0 && !isDropped(item)) yield item;
   }
   for (; next !== undefined; next = pending.next().value) {
     if (next.value !== null) yield next as Item;

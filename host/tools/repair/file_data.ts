@@ -61,7 +61,8 @@ export function isArchived(node: Node, inode: Inode, facts: DataFacts): boolean 
 
 /** Whether some archive agent may have released the file. Agents keep records in hidden xattrs. */
 function mayBeManaged(node: Node, inode: Inode, facts: DataFacts): boolean {
-  return isArchived(node, inode, facts) || node.xattrs.some(({ id, value }) =>
+  if (isArchived(node, inode, facts) || node.omitted?.hasHidden === true) return true;
+  return node.xattrs.some(({ id, value }) =>
     isFirstPart(id) && parseTags(xattrOf(value).name)?.hide === true);
 }
 

@@ -7,10 +7,13 @@
  *
  * Versions from trees and torn leaves are live: each is the current one of its tree. Copies may be
  * of any age, and recover.ts uses them only where live items confirm them.
+ *
+ * An inode can have millions of entries or xattrs. Outside the ranges of the bad blocks, nothing
+ * restores or replaces them, so no entries and only the first xattrs are kept there.
  */
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BLOOM, DATA_EXTENT_TYPE, DIRENT_TYPE, FS_ZONE,
-  INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, QUOTA_ZONE, READDIR_TYPE } from
-  '../../core/format.js';
+  INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, QUOTA_ZONE, READDIR_TYPE, XATTR_TYPE }
+  from '../../core/format.js';
 import { viewOf } from '../../util/bytes.js';
 import { refOf } from '../check/blocks.js';
 import { ITEM_FLAGS, ITEM_KEY, ITEM_VAL_LEN } from '../check/btree.js';
@@ -19,10 +22,12 @@ import { itemProblem } from '../check/items.js';
 import { lockStart, newKey, num, typeOf, zoneOf } from '../check/keys.js';
 import { bloomHas } from '../check/logs.js';
 import type { LogTree } from '../check/logs.js';
+import { XattrIds } from '../check/table.js';
 import { RangeSet, inodesIn, rangeOfChild, rangesOf } from './gaps.js';
 import type { Gap } from './gaps.js';
 import { extentOf } from './inode.js';
 import { Lineage, blockName } from './lineage.js';
+import { KEPT_XATTR_ITEMS } from './node.js';
 import type { Found } from './scan.js';
 import type { BlockRange, Survey } from './survey.js';
 import { readTorn } from './torn.js';
@@ -67,6 +72,8 @@ export class History {
   /** By meta_seq: the seq of the deletion of that index item, from any leaf. */
   readonly replacedAt = new Map<number, number>();
   readonly copies: Copy[] = [];
+  /** The ids of the xattrs, also of deleted ones, whose items `shown` and `live` omit. */
+  omittedXattrs: XattrIds | undefined;
 
   constructor(readonly ino: number) {}
 }
@@ -163,6 +170,23 @@ export class Evidence {
     return (type !== DIRENT_TYPE && type !== READDIR_TYPE) || this.area.overlaps(id);
   }
 
+  /** Records only the id of an xattr far from the damage, if its inode has many items. */
+  private omitXattr(id: Id): boolean {
+    const h = this.histories.get(firstOfId(id));
+    if (h === undefined || h.live.size < KEPT_XATTR_ITEMS || typeOfId(id) !== XATTR_TYPE
+        || h.live.has(id) || this.area.overlaps(id)) return false;
+
+    h.omittedXattrs ??= new XattrIds(this.trees.memory);
+    h.omittedXattrs.add(thirdOfId(id));
+    return true;
+  }
+
+  /** Whether an old leaf has only xattrs of one inode, and none of them in a bad block's range. */
+  private hasOnlyDistantXattrs([first, last]: IdRange): boolean {
+    const [from, to] = typeRange(FS_ZONE, firstOfId(first), XATTR_TYPE);
+    return from <= first && last <= to && !this.area.overlaps(first, last);
+  }
+
   private hasWanted(range: IdRange): boolean {
     const [first, last] = inodesIn(range);
     return range[0] <= QUOTA_RULES[1] || (first <= last && this.inos.overlaps(first, last));
@@ -194,6 +218,7 @@ export class Evidence {
       h.changedBy.add(item.log);
       this.noteReplaced(h, item);
     } else if (zone === QUOTA_ZONE || (zone === FS_ZONE && this.isNeeded(id))) {
+      if (this.omitXattr(id)) return;
       const h = this.historyOf(firstOfId(id));
       keepNewest(h.live, item);
       if (!item.isTorn) keepNewest(h.shown, item);
@@ -219,6 +244,7 @@ export class Evidence {
     for (const found of trees.scanner.blocks(trees.sb.totalMetaBlocks, isWanted)) {
       if (found.level > 0 && found.zone <= FS_ZONE) lineage.addParent(found);
       if (!found.isItemLeaf || !this.hasWanted(found.span)) continue;
+      if (this.hasOnlyDistantXattrs(found.span)) continue;
       const added = this.addCopy(found);
       if (added === null) continue;
       trees.scanner.pinned.add(found.ref.blkno);

@@ -285,7 +285,7 @@ export class InodeRecovery {
     const found = new Set(xattrs.map((x) => thirdOfId(x.id)));
     const missing: number[] = [];
     for (let id = since; id < inode.nextXattrId && missing.length <= MISSING_IDS_MAX; id++) {
-      if (!found.has(id)) missing.push(id);
+      if (!found.has(id) && this.h.omittedXattrs?.has(id) !== true) missing.push(id);
     }
     const mayLack = (id: Id): boolean =>
       gaps.some((g) => g.first <= id && id <= g.last && g.mayLack?.(id) !== false);

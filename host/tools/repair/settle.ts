@@ -197,6 +197,7 @@ export class Settler {
     for (const item of [node.item, ...node.xattrs, ...node.chunks, ...node.extents]) {
       edits.replace(item, undefined);
     }
+    if (node.omitted !== undefined) edits.removeXattrs(node.ino);
     for (const link of [...node.links, ...node.strays]) edits.link(link, false);
     losses.recovered.delete(node.ino);
     if (isLoss) losses.add(node.ino, 'removed');

@@ -114,7 +114,6 @@ export class Survey {
     const ranges = rangesOf([...this.clashes,
       ...contested.filter(([first, last]) => this.mapped.hasAny(first, last - first + 1))]);
     if (!ledger.uneven && ranges.all.length === 0) return [];
-    ledger.startCollecting();
     const onItem = ({ view: v, keyOff: k, valOff }: TreeCursor): void => {
       if (zoneOf(v, k) !== FS_ZONE || typeOf(v, k) !== DATA_EXTENT_TYPE) return;
       const blkno = num(v, valOff);
@@ -124,6 +123,8 @@ export class Survey {
     };
     // The items alone are faster, but mismatches elsewhere must be named if they are all there is.
     const isOnlyEvidence = this.report.findings.length === 0;
+    // The repair writes all srch entries anew.
+    ledger.startCollecting(!isOnlyEvidence);
     const ctx = this.trees.context({ onItem }, { ledger, onProgress: this.onProgress });
     if (isOnlyEvidence) walkVolume(ctx);
     else checkFs(ctx, this.trees.logs, this.walk.inputSeq);

@@ -35,6 +35,13 @@ function validName(parts: readonly Stored[], fmtVers: number): string | null {
   return isValid ? name : null;
 }
 
+/** The name, if the items are exactly one xattr that needs no correction; otherwise null. */
+export function intactName(parts: readonly Stored[], fmtVers: number): string | null {
+  const isOneXattr = new Set(parts.map(({ id }) => id.slice(0, -1))).size === 1;
+  const hasZeroPadding = parts[0]?.value.subarray(PADDING, Xattr.size).every((b) => b === 0);
+  return isOneXattr && hasZeroPadding === true ? validName(parts, fmtVers) : null;
+}
+
 /** The parts of each valid xattr of an inode, by name. */
 export type Xattrs = ReadonlyMap<string, readonly Stored[]>;
 
@@ -54,10 +61,11 @@ export function groupXattrs(items: readonly Stored[], fmtVers: number):
   return { valid, invalid };
 }
 
-/** @returns the xattrs as they are stored now, and the next free id */
-export function settleXattrs(plan: Plan, { ino, xattrs: items }: Node, nextXattrId: number):
+/** @returns the node's xattrs as they are stored now, and the next free id */
+export function settleXattrs(plan: Plan, node: Node, nextXattrId: number):
     { xattrs: Xattrs; nextXattrId: number } {
   const { edits, trees } = plan;
+  const { ino, xattrs: items, omitted } = node;
   const { valid, invalid } = groupXattrs(items, trees.sb.fmtVers);
   for (const part of invalid) {
     edits.replace(part, undefined);
@@ -65,11 +73,12 @@ export function settleXattrs(plan: Plan, { ino, xattrs: items }: Node, nextXattr
     const name = isFirstPart(part.id) ? xattrOf(part.value).name : '';
     plan.doubtXattrs(ino, (hash) => hash === secondOfId(part.id) || hash === hashOf(name));
   }
-  let nextId = items.reduce((next, { id }) => Math.max(next, thirdOfId(id) + 1), nextXattrId);
+  let nextId = items.reduce((next, { id }) => Math.max(next, thirdOfId(id) + 1),
+    Math.max(nextXattrId, omitted?.nextId ?? 0));
   const [xattrs, ids] = [new Map<string, Stored[]>(), new Set<number>()];
   for (const [name, parts] of valid) {
     const oldId = thirdOfId(parts[0]?.id ?? '');
-    const xattrId = ids.has(oldId) ? nextId++ : oldId;
+    const xattrId = ids.has(oldId) || omitted?.ids.has(oldId) === true ? nextId++ : oldId;
     ids.add(xattrId);
     xattrs.set(name, parts.map((part, i) => {
       const id = makeId(FS_ZONE, ino, XATTR_TYPE, secondOfId(part.id), xattrId).slice(0, -1)
