@@ -36,7 +36,9 @@ export function posixOf(node: SimNode): PosixStat {
   const type = isFile(node) ? 'file' : (mode & S_IFMT) === S_IFDIR ? 'directory'
     : (mode & S_IFMT) === S_IFLNK ? 'symlink' : 'other';
   return {
-    type, mode, uid, gid, size, mtimeNs, ctimeNs, atimeNs: node.crtimeNs, rdev: 0n,
+    type, mode, uid, gid, size, mtimeNs, ctimeNs, rdev: 0n,
+    // The model has no atime. A recovery keeps crtime, except that of a symlink.
+    atimeNs: type === 'symlink' ? 0n : node.crtimeNs,
     nlink: type === 'directory' ? 2 : node.links.length,
   };
 }

@@ -12,12 +12,14 @@ import type { Recovery, RecoveryEffects } from '../../archiver.js';
 import { FrozenCatalogue, expiryProblems, listDumps, verifyParts } from '../../archiver.js';
 import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
-import { verifyTargets, verifyTree, withContextAt, withKitTargets } from '../operations/verify.js';
+import {
+  verifyRebuild, verifyTargets, verifyTree, withContextAt, withKitTargets,
+} from '../operations/verify.js';
 import type { ArchiveFacts } from './archive.js';
 import { examineArchive } from './archive.js';
 import { drillEffects, drillSite } from './drill_site.js';
 import type { FileJournal } from './file_steps.js';
-import { planFileSteps } from './file_steps.js';
+import { isOnlyRebuilt, planFileSteps } from './file_steps.js';
 
 const ATTEMPTS_MAX = 3;
 /** A drill has its own, larger verification, and never becomes the owner. */
@@ -115,7 +117,9 @@ async function recoverFiles(run: DrillRun, listing: Listing): Promise<DrillVolum
     run.print(step.text);
     await step.run();
   }
-  await verifyTree(site, journal.head.id);
+  const headId = journal.head.id;
+  await (isOnlyRebuilt(journal) ? withContextAt(site, (ctx) => verifyRebuild(site, ctx, headId))
+    : verifyTree(site, headId));
   run.report.noteExempt();
   return volume;
 }

@@ -63,6 +63,11 @@ export function hasData({ size, holes: [first] }: InodeLine): boolean {
   return size > 0n && !(first?.[0] === 0n && first[1] >= size);
 }
 
+/** Whether a line is of a file whose contents have no copy. */
+export function isUncopied(inode: InodeLine): boolean {
+  return typeOf(inode) === 'file' && hasData(inode) && currentRecord(inode) === null;
+}
+
 export function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): boolean {
   const isAfter = (ns: bigint): boolean => ns / 1_000_000n > timeMs;
   return isAfter(crtime) || (isAfter(mtime) && isAfter(ctime));

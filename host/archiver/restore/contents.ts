@@ -22,7 +22,7 @@ export interface Contents {
 }
 
 /** The holes of the line, and the ranges outside all segments. Whole blocks. */
-function* holesOf(inode: InodeLine, record: FileRecord): Generator<Hole> {
+export function* holesOf(inode: InodeLine, record: FileRecord): Generator<Hole> {
   yield* inode.holes;
   let at = 0;
   const end = { offset: roundUpToBlock(Number(inode.size)), length: 0 };

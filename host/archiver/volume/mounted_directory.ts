@@ -13,6 +13,7 @@ import { namesOf } from './inode_snapshot.js';
 import type { DirEntry, Inode, InodeStat, InodeState, PosixStat } from './volume.js';
 import { METADATA_FULL } from './volume.js';
 
+const DT_DIR = 4;
 const DT_REG = 8;
 const XATTR_FLAGS = { create: XATTR_CREATE, replace: XATTR_REPLACE } as const;
 type Only = keyof typeof XATTR_FLAGS;
@@ -20,7 +21,7 @@ type Only = keyof typeof XATTR_FLAGS;
 export async function* entriesByNumber(calls: ByNumber, dir: bigint, from?: bigint):
 AsyncGenerator<DirEntry> {
   for await (const { name, ino, type, next } of calls.entries(dir, from)) {
-    yield { name, ino, isFile: type === DT_REG, next };
+    yield { name, ino, isFile: type === DT_REG, isDirectory: type === DT_DIR, next };
   }
 }
 

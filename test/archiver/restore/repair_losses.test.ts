@@ -5,7 +5,7 @@
 import t from 'tap';
 import { reapply } from '../../../host/admin/recover/repair_losses.js';
 import { ACCESS_ACL } from '../../../host/archiver/catalogue/records.js';
-import { compareTree } from '../../../host/archiver/recovery/checks.js';
+import { compareTree } from '../../../host/archiver/recovery/compare_tree.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
@@ -158,7 +158,8 @@ void t.test('the verification misses only the files that are gone', async (t) =>
   const paths: string[] = [];
   await command(s, {}, async (recovery, _, volume) => {
     await using snapshot = await recovery.load();
-    for await (const { path } of compareTree(volume, snapshot, true)) paths.push(path);
+    const differences = compareTree(volume, snapshot, { mayBeAhead: true });
+    for await (const { path } of differences) paths.push(path);
   });
   t.strictSame(paths, ['x/gone']);
 });
