@@ -86,6 +86,10 @@ function reports(dir: string): void {
   assert.deepEqual(ours.filter((line) => !theirs.includes(line)),
     theirs.filter((line) => !ours.includes(line)));
   assert.equal(ours.length, theirs.length);
+  // Only the inodes of which the mount has refused something differ from their lines.
+  assert.doesNotMatch(reportOf('offline'), /is incorrect|^loss: (?!odd\/).*differs from the/m);
+  const counted = (name: string): unknown => /Counted \d+ inodes.*/.exec(reportOf(name))?.[0];
+  assert.equal(counted('offline'), counted('mounted') ?? 'a line with the counts');
   for (const pattern of REPORTED) assert.match(reportOf('offline'), pattern);
 }
 

@@ -35,6 +35,7 @@ import { LOST_AND_FOUND } from '../../restore/steps.js';
 import type { RunRecord } from '../../spill/runs.js';
 import { Runs } from '../../spill/runs.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
+import { SAMPLED_INODES, zeroCounts } from '../census.js';
 import { Directories } from './directories.js';
 import { leafBytesOf } from './encode.js';
 import { Encoders } from './encoders.js';
@@ -48,7 +49,6 @@ import { STATE_INOS, encodeStateFiles } from './state_files.js';
 
 /** The written inodes share meta seqs as if a mount had created them. */
 export const INODES_PER_SEQ = 4096;
-const SAMPLED_INODES = 1000;
 const CACHED_CONTAINERS = 200_000;
 const PROGRESS_RECORDS = 1 << 16;
 /** The peak of the scratch space, for each byte of heads and bodies. */
@@ -102,6 +102,7 @@ export class OfflinePlan {
   /** What becomes `Residue.inodes`. */
   private readonly left = new InoBitmap();
   private readonly written = { ...NOTHING_WRITTEN };
+  private readonly counts = zeroCounts();
   private readonly pinOwners = new Set<number>();
   private readonly sample = new InoBitmap();
   /** In written inodes: the range that is being sampled, and its chosen inode. */
@@ -214,7 +215,7 @@ export class OfflinePlan {
       const firstSeq = counterAfterLoad(this.highestDataSeq, now);
       this.residue = {
         headId: head.id, inodes: setOf(this.left), sample: setOf(this.sample),
-        written: this.written, pinOwners: [...this.pinOwners], firstNewIno,
+        written: this.written, counts: this.counts, pinOwners: [...this.pinOwners], firstNewIno,
         seq: firstSeq + Math.ceil(this.writtenCount / INODES_PER_SEQ),
       };
       this.bodies.addRun(encodeStateFiles(stateFiles, this.residue).bodies.take());
@@ -393,10 +394,13 @@ export class OfflinePlan {
     if (isFile) this.dataIndex.add(dataSeqOf(head), head.first);
     if (head.first >= this.firstNewIno) return;
 
-    const { written } = this;
+    const { counts, written } = this;
+    if (head.first !== ROOT_INO) counts.inodes++;
+    counts.names += nameCountOf(head);
     forEachReference(head, (high, low, bytes) => {
       this.references.add(high, low, bytes);
-      written.references++;
+      counts.references++;
+      counts.containerSum += (BigInt(high) << 32n) + BigInt(low);
     });
     addPinOwners(head, this.pinOwners);
     this.offerToSample(head);

@@ -15,6 +15,7 @@ import { InoSet } from '../../catalogue/ino_set.js';
 import { ON_RESIDUE } from '../../state/xattrs.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import type { Volume } from '../../volume/volume.js';
+import type { Counts } from '../census.js';
 
 export const RESIDUE_NAME = 'residue';
 const PATH = `${STATE_DIR}/${RESIDUE_NAME}`;
@@ -22,9 +23,8 @@ const PAGE = ON_RESIDUE.page.xattr;
 const PAGE_BYTES = 60_000;
 
 /** The inodes that are not in `Residue.inodes`, counted as in a `Report`. */
-export const NOTHING_WRITTEN = {
-  files: 0, directories: 0, other: 0, hard_links: 0, released: 0, bytes: 0, references: 0,
-};
+export const NOTHING_WRITTEN =
+  { files: 0, directories: 0, other: 0, hard_links: 0, released: 0, bytes: 0 };
 export type Written = typeof NOTHING_WRITTEN;
 
 export interface Residue {
@@ -35,6 +35,8 @@ export interface Residue {
   /** Random inodes that were written, and their ancestors. */
   sample: InoSet;
   written: Written;
+  /** Of all written inodes except the root, for the verification. */
+  counts: Counts;
   /** The users who have pins or stage requests on written files. */
   pinOwners: readonly number[];
   /** The inodes with a lower number were written offline, and are those of the catalogue. */
@@ -62,14 +64,18 @@ function decodeResidue(text: Buffer): Residue {
     return set;
   };
 
-  const counts = fieldsOf(fields['written'], PATH);
+  const counts = fieldsOf(fields['counts'], PATH);
+  const numbers = fieldsOf(fields['written'], PATH);
   const written = { ...NOTHING_WRITTEN };
   // A sum of sizes can exceed the safe integers.
-  for (const key of Object.keys(written) as (keyof Written)[]) written[key] = Number(counts[key]);
+  for (const key of Object.keys(written) as (keyof Written)[]) written[key] = Number(numbers[key]);
 
   return {
     headId: textOf(fields['headId'], PATH), inodes: inoSet(fields['inodes']),
     sample: inoSet(fields['sample']), written,
+    counts: { inodes: count(counts['inodes']), names: count(counts['names']),
+      references: count(counts['references']),
+      containerSum: BigInt(textOf(counts['containerSum'], PATH)) },
     pinOwners: listOf(fields['pinOwners'], PATH).map(count),
     firstNewIno: count(fields['firstNewIno']), seq: count(fields['seq']),
   };
