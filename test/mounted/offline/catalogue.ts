@@ -165,7 +165,8 @@ class Generator {
         { size, sha256: zerosHash(size), gaps, cold: false, written: now, verified: now };
       const xattrs = [json(`${ARC}copy.${kind === 'mirrored' ? 'former' : 'near'}:${key}`, copy),
         json(`${ARC}done`, { since: now }), json(`${ARC}want.near`, {})];
-      if (kind === 'purged') xattrs.push(json(`${ARC}purged.${now + 60_000}.0`, { members: [0] }));
+      const marks = json(`${ARC}purged.${now + 60_000}.0`, { members: [0, 1] });
+      if (kind === 'purged') xattrs.push(marks);
       this.put({ ...model as InodeLine, ino: ++this.nextIno, xattrs,
         links: [{ dir, name: Buffer.from(String(id)) }] }, 'renumbered');
     }
@@ -297,7 +298,8 @@ class Generator {
 
     // A file of the newest part has outlived the purge, but an earlier version has not.
     file('renumbered', gone, 'outlived', this.small('purged', {}, true));
-    older.push(file('renumbered', gone, 'purged', this.small('purged', { version: 3n }, true)));
+    const member = { ...this.segment('purged', 0, 10), at: 1 };
+    older.push(file('renumbered', gone, 'purged', this.copied(10, [member], { version: 3n })));
     file('renumbered', gone, 'dropped', this.small('repacked', {}, true));
     file('renumbered', gone, 'missing', this.small('missing'));
     file('renumbered', gone, 'inconsistent', this.small('whole', { inconsistentMs: 1 }));
