@@ -54,3 +54,20 @@ for (const seed of seedRange(1)) {
       tool volumes /scratch`);
   });
 }
+
+t.test('it refuses before any change, and the result can be used', { skip }, async (t) => {
+  passes(t, String.raw`${STEPS}
+    disaster 1 2; tool limits /backup/near
+
+    mkdir /scratch/small; mount -t tmpfs -o size=100k none /scratch/small
+    TMPDIR=/scratch/small recover 1 --yes --no-dump $KIT $NEW $DIR; says 'set TMPDIR'
+    [ $(stat -c %b /scratch/newmeta) = 0 ]
+
+    recover 4 --yes --no-dump $KIT $NEW $DIR
+    [ ! -e $DIR/.scoutfs-archive/residue ]
+    cd $DIR/losses/packed; version() { scoutfs stat -s data_version sibling; }
+    scoutfs archive stage sibling; cmp sibling <(head -c $(stat -c %s sibling) /dev/zero)
+    # The lost volume can have given the next versions to other contents.
+    [ $(version) = 3 ]; echo more >>sibling; [ $(version) -gt 1000000000 ]
+    cd /; works /dev/newmeta /dev/newdata`);
+});

@@ -23,6 +23,7 @@ import type { Device } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { newBlock, sealBlock } from '../../disk/block.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { viewOf } from '../../util/bytes.js';
 import { DataMap } from '../check/data_map.js';
 import { NO_ROOT } from '../check/cursor.js';
@@ -39,6 +40,7 @@ import { SrchBuilder } from './srch.js';
 import { TreeBuilder } from './tree.js';
 import type { Item } from './tree.js';
 
+const CACHED_NAMES = 10_000;
 const NO_LIST = { ref: { blkno: 0, seq: 0n }, totalNr: 0, firstNr: 0, flags: 0 };
 
 /** A filter that transforms items. Its output must be in key order. */
@@ -78,6 +80,9 @@ class Sinks {
 
   private readonly totalDataBlocks: number;
   private readonly keepFaults: boolean;
+  /** By the hash in their keys. */
+  private readonly names =
+    new BoundedCache<number, { name: Buffer; hash: bigint | null }>(CACHED_NAMES);
 
   constructor(out: BlockOut, opts: RebuildOptions) {
     this.totalDataBlocks = opts.totalDataBlocks;
@@ -115,10 +120,20 @@ class Sinks {
 
   private xattr(key: DataView, value: Uint8Array): void {
     const name = value.subarray(Xattr.size, Xattr.size + (value[2] ?? 0));
-    if (parseTags(Buffer.from(name).toString('latin1'))?.srch !== true) return;
-    this.srch.add({
-      hash: fnv1a64(name), ino: key.getBigUint64(0, true), id: key.getBigUint64(16, true),
-    });
+    const hash = this.srchHashOf(key.getUint32(8, true), name);
+    if (hash === null) return;
+    this.srch.add({ hash, ino: key.getBigUint64(0, true), id: key.getBigUint64(16, true) });
+  }
+
+  /** Archived files share few names. @returns null if the name has no `srch` tag */
+  private srchHashOf(crc: number, name: Uint8Array): bigint | null {
+    const known = this.names.get(crc);
+    if (known?.name.equals(name) === true) return known.hash;
+
+    const copy = Buffer.from(name);
+    const hash = parseTags(copy.toString('latin1'))?.srch === true ? fnv1a64(name) : null;
+    this.names.set(crc, { name: copy, hash });
+    return hash;
   }
 }
 

@@ -87,7 +87,10 @@ function fieldsOf(node: Node, generatedMs: number): Record<string, unknown> {
   };
 }
 
-/** By `PATH: FIELD`. Of the manager's state it has the ledgers and the users with pins. */
+/**
+ * By `PATH: FIELD`. Of the manager's state it has the ledgers, the users with pins, and the record
+ * of an `adopt`, which a takeover runs if it mistakes the volume for a loaded dump.
+ */
 function describe(items: readonly StoredItem[], generatedMs: number): Map<string, string> {
   const [nodes, fields] = [nodesOf(items), new Map<string, string>()];
   const firstPaths = new Map<number, string>();
@@ -103,7 +106,7 @@ function describe(items: readonly StoredItem[], generatedMs: number): Map<string
       set(path, { ...fieldsOf(node, generatedMs), sameAs: firstPaths.get(ino) });
     }
     for (const [name, value] of path.startsWith(STATE) ? Object.entries(xattrsOf(node)) : []) {
-      if (!path.includes('/containers/') && !name.includes('.usage.')) continue;
+      if (!path.includes('/containers/') && !/\.arc\.(usage\.|recovery$)/.test(name)) continue;
       set(path, { [name]: value.replace(/"(since|verified)":\d+/g, '') });
     }
     if (path === `${STATE}/quarantine`) set(path, { files: node.entries.length });

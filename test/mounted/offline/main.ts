@@ -18,6 +18,7 @@ import type { Facts } from './catalogue.js';
 import { generate } from './catalogue.js';
 import type { StoredItem } from './judge.js';
 import { differences, reportLines } from './judge.js';
+import { checkLimits } from './limits.js';
 
 /** Each case that the generator has must show in the report. */
 const REPORTED = [/log\.gz: its 100 bytes had not been copied/, /log: was deleted, and is put back/,
@@ -117,6 +118,8 @@ function mutate(dir: string): void {
 const [step, first = '', second = '', third = '', format] = process.argv.slice(2);
 if (step === 'generate') {
   fs.writeFileSync(third, JSON.stringify(generate(first, Number(second), format !== '1')));
+} else if (step === 'limits') {
+  await checkLimits(first);
 } else if (step === 'save') {
   await save(first, second);
 } else {
