@@ -30,6 +30,7 @@ const PART_FORMAT = 1;
 export const PART_BYTES_MAX = 128 << 20;
 const BLOCK_TEXT_BYTES = 1 << 20;
 const GZIP_HEADER_BYTES = 10;
+const CHUNK_BYTES_MIN = 16 << 10;
 /** gzip magic, deflate, FEXTRA, no time, unknown OS; 8 bytes of extra data: "SC", length 4. */
 export const BLOCK_HEADER = Buffer.from('1f8b08040000000000ff080053430400', 'hex');
 const KEY = /^n\/((\d{12})\.(\d{1,16})-[0-9a-f]{16})(?:\.[0-9a-f]{8})?\.gz$/;
@@ -172,7 +173,11 @@ function corrupt(why: string): ScoutfsError {
 
 function inflate(bytes: Buffer): string {
   try {
-    return gunzipSync(bytes, { maxOutputLength: LINE_BYTES_MAX + 4 * BLOCK_TEXT_BYTES }).toString();
+    // One chunk of the size in the gzip trailer saves a copy, and most of the allocations.
+    const chunkSize = CHUNK_BYTES_MIN +
+      Math.min(bytes.readUInt32LE(bytes.length - 4), 2 * BLOCK_TEXT_BYTES);
+    const maxOutputLength = LINE_BYTES_MAX + 4 * BLOCK_TEXT_BYTES;
+    return gunzipSync(bytes, { chunkSize, maxOutputLength }).toString();
   } catch {
     throw corrupt('a block is corrupt or too large');
   }

@@ -19,6 +19,15 @@ const RUNS_MAX = 1024;
 const MERGE_BYTES = 16 << 20;
 const [READ_BYTES_MIN, READ_BYTES_MAX] = [16 << 10, 1 << 20];
 
+/** `Buffer.copy` allocates a view, which takes longer than copying this many bytes. */
+const LOOP_BYTES_MAX = 192;
+
+function copy(source: Buffer, from: number, to: number, target: Buffer, at: number): number {
+  if (to - from > LOOP_BYTES_MAX) return source.copy(target, at, from, to);
+  for (let i = from; i < to; i++) target[at + i - from] = source[i] as number;
+  return to - from;
+}
+
 /** The records of one run, in memory. */
 export class RunBuffer {
   bytes = Buffer.allocUnsafeSlow(64 << 10);
@@ -64,7 +73,7 @@ export class RunBuffer {
     let [from, to, filled] = [0, 0, 0];
     for (const start of starts) {
       if (start !== to) {
-        filled += bytes.copy(sorted, filled, from, to);
+        filled += copy(bytes, from, to, sorted, filled);
         from = start;
       }
       to = start + view.getUint32(start + LENGTH, true);
@@ -198,7 +207,7 @@ function addCopy(buffer: RunBuffer, first: number, second: number, third: number
   source: Buffer, from: number, to: number): void {
   buffer.begin(first, second, third);
   const at = buffer.extend(to - from);
-  source.copy(buffer.bytes, at, from, to);
+  copy(source, from, to, buffer.bytes, at);
 }
 
 const NO_BYTES = Buffer.alloc(0);

@@ -27,7 +27,7 @@ import { BoundedCache } from '../../util/bounded_cache.js';
 import { viewOf } from '../../util/bytes.js';
 import { DataMap } from '../check/data_map.js';
 import { NO_ROOT } from '../check/cursor.js';
-import { KEY_FOURTH, KEY_TYPE, KEY_ZONE, num } from '../check/keys.js';
+import { KEY_FOURTH, KEY_TYPE, KEY_ZONE, newKey, num } from '../check/keys.js';
 import { MemoryBudget } from '../check/memory.js';
 import { parseTags } from '../check/xattr.js';
 import { OFFLINE_SEQ } from '../../disk/super.js';
@@ -80,6 +80,8 @@ class Sinks {
 
   private readonly totalDataBlocks: number;
   private readonly keepFaults: boolean;
+  private readonly key = newKey();
+  private readonly keyBytes = new Uint8Array(this.key.buffer);
   /** By the hash in their keys. */
   private readonly names =
     new BoundedCache<number, { name: Buffer; hash: bigint | null }>(CACHED_NAMES);
@@ -97,12 +99,18 @@ class Sinks {
     const { key } = item;
     if (key[KEY_ZONE] !== FS_ZONE) return;
     const type = key[KEY_TYPE];
-    if (type === DATA_EXTENT_TYPE) this.extent(viewOf(key), viewOf(item.value));
-    else if (type === XATTR_TYPE && key[KEY_FOURTH] === 0) this.xattr(viewOf(key), item.value);
+    if (type === DATA_EXTENT_TYPE) this.extent(this.viewOfKey(key), viewOf(item.value));
+    if (type === XATTR_TYPE && key[KEY_FOURTH] === 0) this.xattr(this.viewOfKey(key), item.value);
   };
 
   finish(): SuperBlock['fsRoot'] {
     return this.fs.finish();
+  }
+
+  /** Copying is cheaper than a new view. */
+  private viewOfKey(key: Uint8Array): DataView {
+    this.keyBytes.set(key);
+    return this.key;
   }
 
   private extent(key: DataView, value: DataView): void {
