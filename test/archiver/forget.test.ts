@@ -6,6 +6,7 @@ import { AT_ONCE, ONE, ON_DEMAND, TWO, bytesOf } from './scene.js';
 import type { Scene } from './scene.js';
 import { adopt, archived, corruptBlock, failing, leased, stage, verifyFile }
   from './scene_steps.js';
+import { History, dataOf } from './sim/history.js';
 
 const rule = (copies: string): string => TWO.replace('[near, far]', `[${copies}]`);
 const forget = (s: Scene, volume = s.mount.volume()): Promise<number> =>
@@ -72,6 +73,39 @@ void t.test('a corrupt scratch file keeps its checksum after its target is lost'
   t.equal(await forget(s), 1);
   t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
 });
+
+for (const [when, copies, isReported] of [
+  ['before', [], true], ['after', [], false], ['after', ['near'], true],
+] as const) {
+  const name = `corruption ${when} forget, under copies: [${copies.join()}]`;
+  void t.test(`the simulation's model and the manager agree on ${name}`, async (t) => {
+    const s = await archived(rule('far') + ON_DEMAND);
+    await s.setPolicy(rule(copies.join()) + ON_DEMAND);
+    const node = s.mount.find('a');
+    // The model identifies a file by its uid.
+    node.uid = 1;
+
+    const history = new History(() => 0);
+    history.layout = { targets: ['near', 'far'], one: [], pin: [], rest: [...copies] };
+    history.observe(s.cluster);
+    const data = dataOf(history.of(node));
+    data.archivedOn.add('far');
+    const corrupt = (): void => {
+      corruptBlock(s, 'a');
+      history.noteRot(node);
+    };
+
+    if (when === 'before') corrupt();
+    // `forget` would refuse to drop an intact copy of a corrupt file.
+    for (const key of s.containers(s.far)) s.far.objects.delete(key);
+    await forget(s);
+    history.noteForgotten('far');
+    if (when === 'after') corrupt();
+
+    t.match(await verifyFile(s, 'a'), { outcome: isReported ? 'conflict' : 'unchecked' });
+    t.equal(data.rotten.length > 0, isReported, 'the model expects the same');
+  });
+}
 
 void t.test('corruption that the filling of a new target finds is reported', async (t) => {
   const s = await archived(ONE + ON_DEMAND);

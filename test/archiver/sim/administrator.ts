@@ -110,6 +110,7 @@ export class Administrator {
       else checkForgotten(site, old);
       site.trace(`admin: forgot ${old}`);
       site.forgotten.add(old);
+      site.history.noteForgotten(old);
       site.count('forgotten targets');
     });
     this.setPolicy({ ...next, targets: swap(layout.targets) }, refused, confirms);

@@ -216,6 +216,18 @@ export class History {
     this.own(entry, blocks);
   }
 
+  /**
+   * The copies on a forgotten target no longer count for a file whose rule asks for no new one.
+   * Corruption from before then must still be reported, because `forget` compares the file first.
+   */
+  noteForgotten(target: string): void {
+    for (const entry of this.files) {
+      const data = dataOf(entry);
+      const isIntact = includes(data.good, blocksOf(entry.node));
+      if (isIntact && this.placement(entry).copies.length === 0) data.archivedOn.delete(target);
+    }
+  }
+
   noteLostRecord(node: SimNode): void {
     dataOf(this.of(node)).isUnrecorded = true;
   }
