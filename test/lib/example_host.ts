@@ -53,10 +53,14 @@ grep -lsZ 'scoutfs install-helpers' /sbin/{,u}mount.* | xargs -0 rm -f
 mkdir /scratch/cwd; cd /scratch/cwd
 PATH=/.bin:$PATH exec bash /scratch/page.sh`;
 
-/** What `<!-- setup: mounted -->` calls. */
+/** What `<!-- setup: mounted -->` and `<!-- setup: archived -->` call. */
 const PRELUDE = `mounted() {
   scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data &&
   scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data /mnt/archive
+}
+archived() {
+  printf 'targets: {near: {folder: /archive/near}}\\nafter: 0s\\n' > /root/policy.yaml &&
+  mounted && scoutfs archive init -p /mnt/archive /root/policy.yaml
 }
 `;
 
