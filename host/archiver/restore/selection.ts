@@ -435,7 +435,7 @@ export class Selection implements AsyncDisposable {
       await using narrow = await History.load(lineage, scratch, { ...search, only: paths });
       this.searched = narrow;
       const states = await narrow.lastStates(sorted, isIgnored);
-      const inodes = [...states.values()].map(inodeOf);
+      const inodes = [...states.values()].flatMap((state) => lastInode(state) ?? []);
       if (inodes.every((inode) => typeOf(inode) !== 'directory')) return states;
     }
     this.searched = await this.loadHistory();

@@ -256,3 +256,9 @@ t.test('--at uses a later copy, unless access was revoked since', async (t) => {
   t.strictSame(a.files(), { 'd/open': 'open' });
   t.match(report.problems, [{ path: 'd/closed', kind: 'denied' }]);
 });
+
+t.test('the root is refused to a user who may not list it', async (t) => {
+  const a = new Archive(t);
+  a.part([line(1, PRIVATE_DIR, [], { uid: ALICE.uid })]);
+  await t.rejects(a.restore('/', asBob()), REFUSED);
+});
