@@ -18,6 +18,7 @@ import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import { Snapshot } from '../catalogue/snapshot.js';
+import { decodeValue, encodeValue } from '../spill/rows.js';
 import { LineFile } from '../spill/sorter.js';
 import { History } from '../catalogue/history.js';
 import { typeOf } from '../volume/file_type.js';
@@ -26,7 +27,8 @@ import { DeletedPaths } from './browse/deleted.js';
 import type { Difference, Scope, Visit } from './browse/snapshots.js';
 import { differencesOf, lookUp, walk } from './browse/snapshots.js';
 import { Holdings } from './holdings.js';
-import { decodeItem, encodeItem } from './item_text.js';
+import type { StoredItem } from './item_text.js';
+import { itemAt, storedOf } from './item_text.js';
 import type { Recovery } from './recovery.js';
 import { namesOf } from './report.js';
 import type { RestoreOptions, Source } from './restore.js';
@@ -185,7 +187,7 @@ export class Browser {
         const isDenied = (type === 'file' || type === 'directory') && await this.scope.access
           ?.allows(type === 'file' ? 'read' : 'list', entry.inode, path, part.position) === false;
         const facts: Spooled = [i, removal, isDenied, part.number];
-        if (file.add(`${JSON.stringify(facts)} ${encodeItem(item)}`)) await file.flush();
+        if (file.add(encodeValue([storedOf(item), ...facts]))) await file.flush();
         this.recovery.progress.count('names found', ++count);
       }
     }
@@ -199,8 +201,8 @@ export class Browser {
     async function* spooled(): AsyncGenerator<[Item, ...Spooled]> {
       for await (const lines of file.read()) {
         for (const line of lines) {
-          const space = line.indexOf(' ');
-          yield [decodeItem(line.slice(space + 1)), ...JSON.parse(line.slice(0, space)) as Spooled];
+          const [item, ...facts] = decodeValue(line) as [StoredItem, ...Spooled];
+          yield [itemAt(item), ...facts];
         }
       }
     }

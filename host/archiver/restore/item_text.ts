@@ -1,7 +1,6 @@
 /**
  * Paths and items for sequences that wait in scratch space.
  */
-import { decodeValue, encodeValue } from '../spill/rows.js';
 import { placeOf } from './report.js';
 import type { Place } from './report.js';
 import type { Item } from './steps.js';
@@ -17,9 +16,6 @@ export function itemAt(item: StoredItem,
   names: readonly Buffer[] = splitPath(Buffer.from(item.path as string, 'latin1'))): Item {
   return { name: names.at(-1) as Buffer, place: placeOf(names) as Place, ...item };
 }
-
-export const encodeItem = (item: Item): string => encodeValue(storedOf(item));
-export const decodeItem = (text: string): Item => itemAt(decodeValue(text) as StoredItem);
 
 /** A key of `Rows` that sorts in the order of a walk. */
 export const encodeNames = (names: readonly Buffer[]): string =>
