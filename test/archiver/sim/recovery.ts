@@ -73,7 +73,7 @@ class Comparison {
     const links = lineage.flatMap((each) => since(each.attributes, fromMs).flatMap((a) => a.links));
     // An earlier version can also come back in the place of another file that took its name.
     const flaws = readable
-      .filter((node) => versions.some((v) => isOf(v, node)) || this.isTorn(node))
+      .filter((node) => versions.some((v) => isOf(v, node)) || this.isTorn(node, versions))
       .map((node) => this.wrongAttributes(node, fromMs, lineage.length > 1 ? links : []));
     if (flaws.includes(null)) return;
     const isNamed =
@@ -124,7 +124,7 @@ class Comparison {
       : [...history.entries.values()].flatMap((e) => e.versions.filter((v) => isOf(v, node)));
     const version = candidates.find(({ data }) => data.mtimeNs === node.mtimeNs) ?? candidates[0];
     if (version === undefined) {
-      if (this.isTorn(node)) return;
+      if (this.isTorn(node, entry.versions)) return;
       this.fail('recovery', `returns ${nameOf(entry)} with contents that it never had`);
     } else if (!includes(version.data.good, blocksOf(node))) {
       // `resolve --keep disk` makes them a version of their own.
@@ -139,10 +139,16 @@ class Comparison {
     }
   }
 
-  /** Its copy mixes several versions, and the command has said that it may. */
-  private isTorn(node: SimNode): boolean {
-    return this.isIn(this.result.inconsistent ?? [], node) &&
-      !this.site.history.of(node).versions.some((version) => isOf(version, node));
+  /**
+   * A roll-forward returns the newest copy, also of a file that keeps changing. It must report that
+   * file, and each block must still be from one of these versions.
+   */
+  private isTorn(node: SimNode, versions: readonly Version[]): boolean {
+    if (!this.isIn(this.result.inconsistent ?? [], node)) return false;
+
+    const written = new Set(versions.flatMap(({ data }) => [...data.good, ...data.rotten].flat()));
+    return versions.some(({ data }) => data.sizes.has(node.size)) &&
+      blocksOf(node).every((block) => written.has(block));
   }
 
   /** Limit 2: a copy is corrupt, and the targets have no other. */
