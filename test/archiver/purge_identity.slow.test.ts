@@ -5,15 +5,19 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { adoptArchive, rebuild, takeOverArchive } from '../../host/archiver.js';
+import { catalogueNow } from '../../host/archiver/copy/catalogue_now.js';
+import { copyNow } from '../../host/archiver/copy/copy_now.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
 import {
   SECRET, assertErased, fill, holders, purged, recoveryOf, runAfter, staged,
 } from './purge_scene.js';
-import { adoptIn, discard } from './restore/site.js';
+import { adoptIn, discard, put, removeTree } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { SimCluster } from './sim_cluster.js';
 import { simRoot, simRootOf } from './sim_tree.js';
+import type { SimVolume } from './sim_volume.js';
 
 /** The warnings of a purge, which must succeed. */
 async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
@@ -243,3 +247,69 @@ for (const reused of ['name', 'inode number']) {
     t.strictSame(await holders(s), ['near']);
   });
 }
+
+/** Writes and copies a version that no regular part has yet. */
+async function copyVersion(s: Scene, path: string): Promise<void> {
+  await s.clock.advance(MINUTE_MS);
+  await s.mount.write(path, Buffer.concat([SECRET, bytesOf(`${s.clock.monotonicMs()}`)]));
+  s.cluster.commitAll();
+  await s.with((ctx) => copyNow(ctx, [s.mount.find(path).ino]));
+}
+
+/** Writes the next regular part, and its interim parts. */
+function writePart(s: Scene, volume?: SimVolume): Promise<unknown> {
+  return s.with(async (ctx) => {
+    await ctx.state.settle(ctx.clock);
+    await catalogueNow(ctx);
+  }, volume);
+}
+
+async function plannedActions(s: Scene, path: string): Promise<string[]> {
+  const { lines } = await purged(s, path, false);
+  return [...new Set(lines.map(({ action }) => action))];
+}
+
+for (const isDeferred of [false, true]) {
+  for (const [from, to, copied] of [['x', 'y', 'y'], ['d', 'e', 'e/new']] as const) {
+    const deletion = isDeferred ? 'a later' : 'the next';
+    void t.test(`only an interim part has ${to}, and ${deletion} part its deletion`, async (t) => {
+      const s = await Scene.start(ONE + ON_DEMAND);
+      await put(s.mount, { [from === 'd' ? 'd/old' : from]: SECRET.toString() });
+      await s.once();
+
+      s.mount.rename(from, to);
+      await copyVersion(s, copied);
+      removeTree(s.mount, to);
+      const effects = s.effects.bind(s);
+      const limits = isDeferred ? { smallDirectoryBytes: 0, listedBytes: 1 } : {};
+      s.effects = (volume) => ({ ...effects(volume), catalogue: { limits } });
+      await writePart(s);
+      s.effects = effects;
+      await s.once();
+
+      t.strictSame(await plannedActions(s, from), ['keep'], 'an earlier name purges nothing');
+      await assertErased(t, s, to);
+    });
+  }
+}
+
+void t.test('a leased file that only an interim part has is not taken for deleted', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.once();
+  await copyVersion(s, 'x');
+  await copyVersion(s, 'x');
+  s.mount.rename('x', 'y');
+
+  const { ino } = s.mount.find('y');
+  const leased = s.mount.volume();
+  const open = leased.open.bind(leased);
+  leased.batch = null;
+  leased.open = async (wanted) => {
+    const file = await open(wanted);
+    if (file !== null && wanted === ino) file.stat = () => Promise.reject(errnoError('EAGAIN'));
+    return file;
+  };
+  await writePart(s, leased);
+
+  t.strictSame(await plannedActions(s, 'x'), ['keep']);
+});

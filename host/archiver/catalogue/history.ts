@@ -25,7 +25,7 @@ import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { Lineage } from './lineage.js';
-import type { PartHeader } from './part.js';
+import type { PartContents, PartHeader } from './part.js';
 import { numberOfId } from './part.js';
 import type { ListedPart } from './part_store.js';
 import { offsetOf } from './positions.js';
@@ -50,6 +50,8 @@ interface LoadOptions extends SearchOptions {
    * states can then be asked for: no entries of directories, no events, and not `populated`.
    */
   only?: readonly Path[];
+  /** Gets each of `parts`, which saves the caller a second read. */
+  onPart?: (contents: PartContents) => void;
 }
 
 /** Indexes in `parts`; `to` is exclusive. */
@@ -75,8 +77,13 @@ export interface Span extends Range {
    * from a base. `modified`: the mtime of a directory has changed.
    */
   change: 'none' | 'modified' | 'deleted' | 'moved';
-  /** With a change: the index of the part with that line. */
+  /** The index of the part with the next line of this inode number; 0 if there is none. */
   changedIn: number;
+  /**
+   * The inode or a directory above it has a later line before `from`, which these parts do not
+   * count: that of an interim or unconfirmed part. The path may have been gone by then.
+   */
+  isSuperseded: boolean;
   json: string;
 }
 
@@ -94,15 +101,30 @@ interface Line {
   formerPlaces: ReadonlySet<string>;
 }
 
+/** The parts in which an item counts. */
+interface Run<T> extends Range {
+  item: T;
+}
+
+interface WrittenLine {
+  line: Line;
+  /** The next line of its inode, once that is read. */
+  next?: Line;
+}
+
+/** Of one inode, before those that have ended are stored. */
+const RUNS_MAX = 8;
 const NO_PLACES: ReadonlySet<string> = new Set();
 
 function parseSpan(line: string): Span {
   const json = line.indexOf('{');
   const [, name = '', , from, to, ending, directory, nlink, ino, isNew, change, next] =
     line.slice(0, json).split(' ');
+  const changedIn = Number(next);
   return { name, from: Number(from), to: Number(to), ending: ending as Span['ending'],
     directory: Number(directory), nlink: Number(nlink), ino: Number(ino), isNew: isNew === '1',
-    change: change as Span['change'], changedIn: Number(next), json: line.slice(json) };
+    change: change as Span['change'], changedIn,
+    isSuperseded: changedIn > 0 && changedIn < Number(from), json: line.slice(json) };
 }
 
 export function entryOf({ name, nlink, json }: Span): Entry {
@@ -118,15 +140,14 @@ function placesOf(inode: InodeLine): string[] {
     .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : []));
 }
 
-/** Accepts the root, and each inode from its first line with a name that occurs in the paths. */
-function filterOf(paths: readonly Path[]): (ino: number, text: string) => boolean {
-  const names = new Set(paths.flat().map((name) => name.toString('latin1')));
+/** Accepts the root, and each inode from its first line with one of the hexadecimal names. */
+function filterOf(names: ReadonlySet<string>): (ino: number, text: string) => boolean {
   const accepted = new InoBitmap();
   accepted.add(ROOT_INO);
 
   return (ino, text) => {
     if (accepted.has(ino)) return true;
-    const hasName = decoded(text)?.links.some(({ name }) => names.has(name.toString('latin1')));
+    const hasName = decoded(text)?.links.some(({ name }) => names.has(name.toString('hex')));
     if (hasName === true) accepted.add(ino);
     return hasName === true;
   };
@@ -139,24 +160,16 @@ function lossIn(later: Line | undefined, places: ReadonlySet<string>): 'moved' |
 
 /**
  * The rule for lines of one inode, and for claims on one name: in each part, the latest counts.
- * @param items oldest first
- * @returns ascending and disjoint
+ * @param runs of the earlier items; they stay ascending and disjoint
  */
-function latestOf<T>(items: readonly T[], rangesOf: (item: T) => readonly Range[]):
-(Range & { item: T })[] {
-  const runs: (Range & { item: T })[] = [];
-  for (const item of items) {
-    for (const { from, to } of rangesOf(item)) {
-      const others = runs.splice(lowerBound(runs, (run) => run.to <= from));
-      const [first] = others;
-      if (first !== undefined && first.from < from) runs.push({ ...first, to: from });
-      runs.push({ from, to, item });
-      for (const run of others) {
-        if (run.to > to) runs.push({ ...run, from: Math.max(run.from, to) });
-      }
-    }
+function addLatest<T>(runs: Run<T>[], { from, to }: Range, item: T): void {
+  const others = runs.splice(lowerBound(runs, (run) => run.to <= from));
+  const [first] = others;
+  if (first !== undefined && first.from < from) runs.push({ ...first, to: from });
+  runs.push({ from, to, item });
+  for (const run of others) {
+    if (run.to > to) runs.push({ ...run, from: Math.max(run.from, to) });
   }
-  return runs;
 }
 
 /** Joins adjacent ranges. @param ranges ascending */
@@ -174,12 +187,15 @@ function joinRanges<R extends Range>(ranges: readonly R[], areAlike: (a: R, b: R
 /** Joins the adjacent spans of each directory, which has a line in almost every part. */
 function directorySpans(spans: readonly Span[]): Span[] {
   const directories = spans.filter(({ directory }) => directory !== 0);
-  return joinRanges(directories, (a, b) => a.directory === b.directory);
+  return joinRanges(directories,
+    (a, b) => a.directory === b.directory && a.isSuperseded === b.isSuperseded);
 }
 
 /** Limits the spans of one name to those in which its directory was at the path. */
 function clipped(spans: readonly Span[], parents: readonly Span[]): Span[] {
-  const runs = latestOf(spans, (span) => (span.from < span.to ? [span] : []));
+  const runs: Run<Span>[] = [];
+  for (const span of spans) if (span.from < span.to) addLatest(runs, span, span);
+
   return runs.flatMap((run) => parents.flatMap((parent) => {
     const from = Math.max(run.from, parent.from);
     const to = Math.min(run.to, parent.to);
@@ -189,7 +205,8 @@ function clipped(spans: readonly Span[], parents: readonly Span[]): Span[] {
     if (ending === 'kept' && to === parent.to) {
       ending = parent.ending === 'moved' ? 'carried' : parent.ending;
     }
-    return { ...run.item, from, to, ending };
+    const isSuperseded = run.item.isSuperseded || parent.isSuperseded;
+    return { ...run.item, from, to, ending, isSuperseded };
   }));
 }
 
@@ -267,11 +284,14 @@ export class History implements AsyncDisposable {
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
   private readonly spans: SpillTable;
+  /** The names in the paths of `only`, in hexadecimal, and the empty one of the root. */
+  private readonly names: ReadonlySet<string> | undefined;
 
   /** @param listed all parts, also the unreadable ones */
   private constructor(readonly listed: readonly ListedPart[], scratch: Scratch,
     private readonly o: LoadOptions) {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
+    this.names = o.only && new Set(['', ...o.only.flat().map((name) => name.toString('hex'))]);
   }
 
   static async load(lineage: Lineage, scratch: Scratch, o: LoadOptions): Promise<History> {
@@ -428,7 +448,7 @@ export class History implements AsyncDisposable {
     const parts = replay(lineage,
       { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
     const indexes = new Map<string, number>();
-    const accepts = this.o.only && filterOf(this.o.only);
+    const accepts = this.names && filterOf(this.names);
     for await (const { listed, contents, startsChain, branch, chain, gap } of parts) {
       const { previous } = contents.header;
       this.parents.push(previous === null ? -1 : this.parentOf(listed, previous, indexes));
@@ -439,6 +459,7 @@ export class History implements AsyncDisposable {
       this.gaps.push(gap);
       this.oldestLinked.set(listed, Math.max(chain, gap));
       this.headers.push(contents.header);
+      this.o.onPart?.(contents);
 
       for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {
         const ino = inoOfLine(line) ?? 0;
@@ -510,38 +531,42 @@ export class History implements AsyncDisposable {
     return { ino, part, order: field(2), inode, json, places, formerPlaces };
   }
 
+  /** Keeps only the lines that can still hold, because a line can have thousands of links. */
   private async findSpans(byInode: Sorter): Promise<void> {
-    const lines: Line[] = [];
+    const runs: Run<WrittenLine>[] = [];
+    let last: WrittenLine | undefined;
     for await (const texts of byInode.sorted()) {
       for (const text of texts) {
-        const line = this.parseLine(text, lines.at(-1));
+        const line = this.parseLine(text, last?.line);
         if (line === null) continue;
-        if (line.ino !== lines[0]?.ino) await this.spans.addAll(this.spansOf(lines.splice(0)));
-        lines.push(line);
+
+        if (last?.line.ino === line.ino) last.next = line;
+        else await this.spans.addAll(this.takeSpans(runs, Infinity));
+
+        // A line that is replaced within its part holds nowhere, but it has events.
+        if (last?.next !== undefined && last.line.part === line.part) {
+          await this.spans.addAll(this.spansOf({ from: line.part, to: line.part, item: last }));
+        }
+
+        last = { line };
+        for (const range of this.reaches[line.part] ?? []) addLatest(runs, range, last);
+        if (runs.length > RUNS_MAX) await this.spans.addAll(this.takeSpans(runs, line.part));
       }
     }
-    await this.spans.addAll(this.spansOf(lines));
+    await this.spans.addAll(this.takeSpans(runs, Infinity));
   }
 
-  /** @param lines all with one inode number, oldest first */
-  private *spansOf(lines: readonly Line[]): Generator<string> {
-    const runs = latestOf(lines, ({ part }) => this.reaches[part] ?? []);
-    const startingAt = new Map(runs.map(({ from, item }) => [from, item]));
-    const byLine = groupBy(runs, ({ item }) => item);
-
-    for (const [i, line] of lines.entries()) {
-      // A line that is replaced within its part holds nowhere, but it has events.
-      for (const range of byLine.get(line) ?? [{ from: line.part, to: line.part }]) {
-        yield* this.spansOfLine(line, range, startingAt.get(range.to), lines[i + 1]);
-      }
+  /** Removes the runs that end before a part. No later line can change them or their successors. */
+  private *takeSpans(runs: Run<WrittenLine>[], part: number): Generator<string> {
+    const ended = runs.splice(0, lowerBound(runs, ({ to }) => to < part));
+    for (const [i, run] of ended.entries()) {
+      const after = ended[i + 1] ?? runs[0];
+      yield* this.spansOf(run, after?.from === run.to ? after.item.line : undefined);
     }
   }
 
-  /**
-   * @param successor the line that holds in the part after the range
-   * @param next the next line that was written
-   */
-  private *spansOfLine(line: Line, { from, to }: Range, successor?: Line, next?: Line):
+  /** @param successor the line that holds in the part after the run */
+  private *spansOf({ from, to, item: { line, next } }: Run<WrittenLine>, successor?: Line):
   Generator<string> {
     const { part, order, inode, places } = line;
     if (inode === null) return;
@@ -555,12 +580,16 @@ export class History implements AsyncDisposable {
     const isContinued = successor?.inode?.crtime === inode.crtime;
     const hasChange = isFirst && next !== undefined &&
       this.chainStarts[next.part] === this.chainStarts[part];
-    const endingIfLost = lossIn(successor, places);
+    // An earlier line that holds again does not show what has become of a name.
+    const isSuccessorEarlier = successor !== undefined && successor.part < part;
+    const endingIfLost = lossIn(hasChange && isSuccessorEarlier ? next : successor, places);
     const changeIfLost = lossIn(next, places);
     const isModified = directory !== 0 && inode.mtime !== next?.inode?.mtime;
     const changeIfKept = isModified ? 'modified' : 'none';
 
     for (const place of places) {
+      if (this.names?.has(place.slice(DIGITS + 1)) === false) continue;
+
       let ending: Span['ending'] = to === this.parts.length ? 'kept' : 'deleted';
       if (isContinued) ending = successor.places.has(place) ? 'kept' : endingIfLost;
       let change: Span['change'] = 'none';

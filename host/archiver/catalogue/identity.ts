@@ -28,8 +28,10 @@ export interface Sighting {
   path: string;
   from: number;
   end: number;
-  /** It lasts to the end of its branch, and no part shows its deletion. */
+  /** No part of its branch shows its deletion or a later state. */
   isOpenEnded: boolean;
+  /** See `Span`. */
+  isSuperseded?: boolean;
   /** Null for a directory, whose mtime changes with its entries. */
   mtime: string | null;
   /** Its file was split off another one, which has the earlier names. */
@@ -81,6 +83,12 @@ export function endOf(file: readonly Sighting[]): number {
 export function lastNamesOf(file: readonly Sighting[]): Sighting[] {
   const end = endOf(file);
   return file.filter((each) => each.end === end);
+}
+
+/** Unlike `lastNamesOf`, it has those of an interim part even if later parts have earlier names. */
+export function lastWrittenNamesOf(file: readonly Sighting[]): Sighting[] {
+  const written = file.filter(({ isSuperseded }) => isSuperseded !== true);
+  return lastNamesOf(written.length > 0 ? written : file);
 }
 
 const membersOf = ({ segments }: Sighting): string[] => segments.map(([id, at]) => `${id} ${at}`);

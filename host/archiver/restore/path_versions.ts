@@ -19,8 +19,9 @@ import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { Lineage } from '../catalogue/lineage.js';
+import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
-import type { ListedPart, PartStore } from '../catalogue/part_store.js';
+import type { ListedPart } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { History } from '../catalogue/history.js';
@@ -60,10 +61,8 @@ function namedItem(entries: readonly Entry[], position: number): Item {
   return { ...item as Item, role: 'named' };
 }
 
-async function hasFiles(store: PartStore, listed: ListedPart): Promise<boolean> {
-  const part = await store.read(listed, () => undefined);
-  const lines = [...part?.batches() ?? []].flat();
-  return lines.some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
+function hasFiles(part: PartContents): boolean {
+  return [...part.batches()].flat().some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
 }
 
 const isInconsistent = ({ contents }: Pick<Leaf, 'contents'>): boolean =>
@@ -94,7 +93,9 @@ class Lister {
       this.isComplete = false;
     }
     const lineage = Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part));
-    await using history = await History.load(lineage, effects.scratch, { warn, only: [path] });
+    const withFiles: boolean[] = [];
+    await using history = await History.load(lineage, effects.scratch,
+      { warn, only: [path], onPart: (part) => withFiles.push(hasFiles(part)) });
     this.isComplete &&= history.isComplete;
 
     const past = await history.lookup(path);
@@ -106,7 +107,7 @@ class Lister {
       for (const [i, listed] of history.parts.slice(from, to).entries()) {
         const part = from + i;
         // A file without a copy gets the data of another line.
-        if (await hasFiles(store, listed)) epoch++;
+        if (withFiles[part] === true) epoch++;
         if (!history.hasChain(part)) continue;
 
         if (access !== undefined) {

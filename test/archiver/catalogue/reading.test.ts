@@ -162,6 +162,31 @@ t.test('the history skips an invalid line, and returns a name to an earlier clai
   t.notOk(history.isComplete);
 });
 
+t.test('a name of an interim part ends as the next line of its inode says', async (t) => {
+  const store = await PartStore.list([targetWith({
+    1: part(1, [ROOT, line(10, FILE, [[1, 'a']])]),
+    2: part(2, [line(10, FILE, [[1, 'b']])]),
+    3: part(3, [], { previous: 1 }),
+    4: part(4, [deleted(10)]),
+  })], ARCHIVE);
+  await using history =
+    await History.load(await Lineage.allTimelines(store), memoryScratch, { warn: () => undefined });
+
+  t.equal((await history.lookup([Buffer.from('b')]))?.last.ending, 'deleted');
+});
+
+t.test('the history of one path stores no other name of its inode', async (t) => {
+  const links = Array.from({ length: 100 }, (_, i): [number, string] => [1, `link${i}`]);
+  const store =
+    await PartStore.list([targetWith({ 1: part(1, [ROOT, line(10, FILE, links)]) })], ARCHIVE);
+  await using history = await History.load(await Lineage.allTimelines(store), memoryScratch,
+    { warn: () => undefined, only: [[Buffer.from('link7')]] });
+
+  const linkCounts: number[] = [];
+  for await (const { nlink } of history.spansIn(1)) linkCounts.push(nlink);
+  t.strictSame(linkCounts, [100]);
+});
+
 t.test('a replay yields or reports each part, with its chain, branch and gap', async (t) => {
   // Part 3 is missing, 4 is an interim part, 6 follows a rebuild, and 7 is corrupt.
   const target = targetWith({ 1: part(1, []), 2: part(2, []), 4: part(4, []),

@@ -1,7 +1,7 @@
 /**
  * Finds out from the catalogue which members of the containers are the history of a path.
  *
- *   timeline --all paths--> sightings, by file --> members, by container
+ *   history --all paths--> sightings, by file --> members, by container
  *
  * Invariants
  *   - a file is purged if it no longer exists, and one of its last names was at or below the path.
@@ -21,12 +21,12 @@ import { groupBy } from '../../../util/async.js';
 import { U64Set } from '../../../util/u64_set.js';
 import type { Identities, Sighting } from '../../catalogue/identity.js';
 import {
-  byCrtime, contentsOf, endOf, identify, lastNamesOf, startOf,
+  byCrtime, contentsOf, endOf, identify, lastNamesOf, lastWrittenNamesOf, startOf,
 } from '../../catalogue/identity.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { Lineage } from '../../catalogue/lineage.js';
 import type { PartStore, ReadFailure } from '../../catalogue/part_store.js';
-import type { PathHistory } from '../../catalogue/history.js';
+import type { PathHistory, Span } from '../../catalogue/history.js';
 import { History, entryOf } from '../../catalogue/history.js';
 import type { FoundMember } from '../../format/container_repack.js';
 import { segmentPath } from '../../format/container.js';
@@ -99,6 +99,13 @@ class Periods extends SpillTable {
     }
     return false;
   }
+}
+
+/** The span of an interim part also ends if the regular part could not describe the inode. */
+function isOpenEnded({ branches, chainStarts }: History, span: Span): boolean {
+  const { from, to, change, changedIn } = span;
+  const hasLaterLine = changedIn > 0 && chainStarts[changedIn] === chainStarts[from];
+  return change !== 'deleted' && (branches[to] !== branches[from] || !hasLaterLine);
 }
 
 /** The unexpired parts. One that may be intact can show that a file was moved, so it is needed. */
@@ -241,9 +248,8 @@ export class PurgeHistory implements AsyncDisposable {
         if (ledgerId !== null || (type !== 'file' && type !== 'directory')) continue;
 
         const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
-          chain: history.chainStarts[span.from] ?? 0,
-          isOpenEnded: history.branches[span.to] !== branch && span.change !== 'deleted',
-          ...contentsOf(inode) };
+          chain: history.chainStarts[span.from] ?? 0, isOpenEnded: isOpenEnded(history, span),
+          ...span.isSuperseded && { isSuperseded: true }, ...contentsOf(inode) };
         await sightings[type].add(`${inode.crtime} ${JSON.stringify(sighting)}`);
       }
       if (child.directories.length > 0) await this.walk(history, child, `${path}/`, sightings);
@@ -287,7 +293,7 @@ export class PurgeHistory implements AsyncDisposable {
 
   private async addDirectory(history: History, dir: readonly Sighting[], crtimeNs: bigint):
   Promise<void> {
-    if (!lastNamesOf(dir).some(({ path }) => this.includes(path))) return;
+    if (!lastWrittenNamesOf(dir).some(({ path }) => this.includes(path))) return;
     const start = startOf(dir);
     for (const each of dir.filter(({ path }) => !this.includes(path))) {
       await this.formerDirs.note(`part ${each.path}`, each.from, each.end - 1);
@@ -333,9 +339,9 @@ export class PurgeHistory implements AsyncDisposable {
 
   private async verdictOf(history: History, file: readonly Sighting[], crtimeNs: bigint):
   Promise<Verdict> {
-    const last = lastNamesOf(file);
+    const last = lastWrittenNamesOf(file);
     const wasInside = file.some(({ path }) => this.includes(path));
-    const present = wasInside ? await this.presentName(history, last, crtimeNs) : null;
+    const present = wasInside ? await this.presentName(history, file, crtimeNs) : null;
     const exists = wasInside ? present !== null : endOf(file) === history.parts.length;
 
     let fate: Fate = wasInside ? 'moved' : 'other';
@@ -386,16 +392,17 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   /** The end of a branch is no deletion, and the catalogue may not have a rename yet. */
-  private async presentName({ parts }: History, last: readonly Sighting[], crtimeNs: bigint):
+  private async presentName({ branches }: History, file: readonly Sighting[], crtimeNs: bigint):
   Promise<string | null> {
     const { volume } = this.ctx;
-    for (const { ino, path, end } of last.filter(({ isOpenEnded }) => isOpenEnded)) {
+    for (const { ino, path, branch } of lastNamesOf(file).filter((each) => each.isOpenEnded)) {
       await using named = await volume.openPath(Buffer.from(path, 'latin1'));
       if (named?.posix.type === 'file' && (await named.stat()).crtimeNs === crtimeNs) return path;
-      if (end < parts.length) continue;
+      if (branch !== branches.at(-1)) continue;
 
-      await using file = await volume.open(BigInt(ino));
-      if (file?.posix.type !== 'file' || (await file.stat()).crtimeNs !== crtimeNs) continue;
+      await using numbered = await volume.open(BigInt(ino));
+      if (numbered?.posix.type !== 'file') continue;
+      if ((await numbered.stat()).crtimeNs !== crtimeNs) continue;
       const [name] = await volume.paths(BigInt(ino), 1);
       if (name !== undefined) return latin1(name);
     }
