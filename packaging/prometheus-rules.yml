@@ -95,7 +95,11 @@ groups:
 
       - alert: ScoutfsDumpOverdue
         # A mount forgets the time when it is unmounted, so earlier samples count too.
-        expr: time() - max by (fsid) (max_over_time(scoutfs_dump_time_seconds[14d])) > 26 * 3600
+        # The dumps of a large volume have a longer period, which is added to the limit.
+        expr: >-
+          time() - max by (fsid) (max_over_time(scoutfs_dump_time_seconds[14d])) > 26 * 3600
+          unless time() - max by (fsid) (max_over_time(scoutfs_dump_time_seconds[14d]))
+          <= 26 * 3600 + max by (fsid) (max_over_time(scoutfs_dump_period_seconds[14d]))
         labels: { severity: warning }
         annotations:
           summary: 'The last good metadata dump of volume {{ $labels.fsid }} is {{ $value | humanizeDuration }} old'

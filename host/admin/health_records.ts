@@ -45,9 +45,12 @@ export const runRecordPath = (job: Job, id: string): string =>
 export const setupRecordPath = (dir: string): string =>
   join(HEALTH_DIR, `${unitNameOf(dir)}.setup`);
 
-/** A time far in the future comes from a wrong clock, and shows no recent run. */
-export function isOverdue(job: Job, lastSec: number, nowSec: number): boolean {
-  return Math.abs(nowSec - lastSec) >= AGE_MAX_SEC[job];
+/**
+ * A time far in the future comes from a wrong clock, and shows no recent run.
+ * @param periodSec of the dumps (`dump_schedule.ts`); it is added to the limit
+ */
+export function isOverdue(job: Job, lastSec: number, nowSec: number, periodSec = 0): boolean {
+  return Math.max(lastSec - nowSec, nowSec - lastSec - periodSec) >= AGE_MAX_SEC[job];
 }
 
 /** Empty unless the text is a JSON object. */

@@ -26,7 +26,7 @@ import { controlDirOf, listMounts } from '../env/os/rundir.js';
 import { PUBLIC_VOLATILE, replaceFile } from '../env/os/whole_file.js';
 import { decode } from '../net/messages.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
+import { DUMPED, DUMP_PERIOD, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
 import { viewOf } from '../util/bytes.js';
@@ -57,6 +57,11 @@ function noHold(meta: Device, why: string): ScoutfsError {
 /** The header of the device's super block, unverified because the read can overlap a commit. */
 async function superHeader(meta: Device): Promise<BlockHeader> {
   return BlockHeader.read(viewOf(await readBlock(meta, 'small', SUPER_BLKNO)), 0);
+}
+
+/** Hexadecimal, without leading zeros. */
+export async function fsidOf(meta: Device): Promise<string> {
+  return (await superHeader(meta)).fsid.toString(16);
 }
 
 /** The volume's mounts on this host. A call to one that does not respond would block for good. */
@@ -185,6 +190,13 @@ export async function recordDump(io: ToolIo, meta: Device): Promise<void> {
     const path = `${controlDirOf(ident)}/${HOLDS_FILE}`;
     if (await writeControl(path, `${DUMPED}\n`, NOTIFY_TIMEOUT_MS)) continue;
     io.err(`${printable(mountPoint)}: the mount did not record the dump; its metrics lack it`);
+  }
+}
+
+/** Likewise the period of the scheduled dumps. The daemon of an earlier release refuses it. */
+export async function recordDumpPeriod(meta: Device, periodSec: number): Promise<void> {
+  for (const { ident } of (await mountsOf(meta)).responsive) {
+    await writeControl(`${controlDirOf(ident)}/${HOLDS_FILE}`, `${DUMP_PERIOD} ${periodSec}\n`);
   }
 }
 

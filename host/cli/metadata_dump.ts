@@ -2,6 +2,8 @@
  * Saves all metadata of a volume to one file, uploads it, and records the result for `doctor`.
  */
 import { join, resolve } from 'node:path';
+import type { ScheduledRun } from '../admin/dump_schedule.js';
+import { DumpSchedule, periodSecOf } from '../admin/dump_schedule.js';
 import { recordRun } from '../admin/health_records.js';
 import { rateLimited } from '../admin/pacing.js';
 import { NOT_UPLOADED_STATUS } from '../admin/setup/wanted_units.js';
@@ -24,12 +26,14 @@ import { freeBytes, isOutOfSpace, withDumpIn, withDumpOutput } from '../tools/du
 import {
   checkDumpDirectory, dumpName, keptBytes, removeForSpace, removeOldDumps, suspendEarlyRemoval,
 } from '../tools/dump/rotation.js';
-import { mountPointOf, recordDump, recordForDoctor, unmountedSnapshot, withHold }
-  from '../admin/online.js';
+import {
+  fsidOf, mountPointOf, recordDump, recordDumpPeriod, recordForDoctor, unmountedSnapshot, withHold,
+} from '../admin/online.js';
 import { toolProgress } from './progress.js';
 import { forReading, forReadingAlone, withDevice } from '../tools/with_devices.js';
 
 const CORRUPT_STATUS = 1;
+export const FAILED_STATUS = 2;
 
 export interface DumpRequest extends Pick<DumpOptions, 'anonymous' | 'skipsCheck' | 'isCrashed'> {
   metaPath: string;
@@ -43,6 +47,8 @@ export interface DumpRequest extends Pick<DumpOptions, 'anonymous' | 'skipsCheck
   /** Replaces a file that is not a dump. */
   force?: boolean;
   isQuiet?: boolean;
+  /** Runs when the dump is complete, before its upload. */
+  onSaved?(): void;
 }
 
 export interface SavedDump {
@@ -179,7 +185,39 @@ export async function dumpMetadata(io: CommandIo, request: DumpRequest): Promise
     ).finally(() => { progress.stop(); });
     const saved = keep === null ? await saveAs(request, io, meta, dump)
       : await saveIn(request, io, meta, keep, dump);
+    request.onSaved?.();
     return finish(request, io, meta, saved);
+  });
+}
+
+/** As `dumpMetadata`. @returns the last scheduled run instead, if the next is not yet due */
+export function dumpIfDue(io: CommandIo, request: DumpRequest): Promise<SavedDump | ScheduledRun> {
+  const { clock } = io.env;
+
+  return withDevice(io.env, forReading(request.metaPath), async (meta) => {
+    const schedule = new DumpSchedule(await fsidOf(meta));
+    const last = schedule.postponingRun(clock.now().sec);
+    if (last !== null) {
+      // A mount forgets the period when it restarts.
+      await recordDumpPeriod(meta, periodSecOf(last));
+      return last;
+    }
+
+    const startMs = clock.monotonicMs();
+    const elapsed = (): Omit<ScheduledRun, 'status'> =>
+      ({ endSec: clock.now().sec, durationSec: Math.ceil((clock.monotonicMs() - startMs) / 1000) });
+    let times: ReturnType<typeof elapsed> | undefined;
+    let status = FAILED_STATUS;
+
+    try {
+      const saved = await dumpMetadata(io, { ...request, onSaved: () => { times = elapsed(); } });
+      ({ status } = saved);
+      return saved;
+    } finally {
+      const run = { ...times ?? elapsed(), status };
+      schedule.record(io, run);
+      await recordDumpPeriod(meta, periodSecOf(run));
+    }
   });
 }
 

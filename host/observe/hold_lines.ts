@@ -7,7 +7,8 @@
  *   ok [LATE-MOUNTS SUPER-BLOCK-IN-HEX]
  *   error MESSAGE
  *
- * `debug/holds` lists the leader's holds. Writing `dumped` to it records a good dump.
+ * `debug/holds` lists the leader's holds. Writing `dumped` to it records a good dump, and
+ * `dump_period SECONDS` the period of the scheduled dumps.
  *
  *   hold rid 5a5b0c7e9d1f2a3b addr 10.0.0.2 secs_since 35 room 250000    room: 64 KiB blocks
  *   dump time 1700000000
@@ -15,6 +16,7 @@
 export const HOLD_FILE = 'hold';
 export const HOLDS_FILE = 'debug/holds';
 export const DUMPED = 'dumped';
+export const DUMP_PERIOD = 'dump_period';
 
 export interface ShownHold {
   /** The owner's mount, as 16 hex digits, and its address. */

@@ -10,12 +10,13 @@ import type { HoldClient } from '../mount/holds.js';
 import { encode } from '../net/messages.js';
 import type { ControlTree, OpenControlFile } from '../observe/control.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
-import { DUMPED, HOLDS_FILE, HOLD_FILE, holdLine } from '../observe/hold_lines.js';
+import { DUMPED, DUMP_PERIOD, HOLDS_FILE, HOLD_FILE, holdLine } from '../observe/hold_lines.js';
 import { withTimeout } from '../util/async.js';
 import { hex16 } from '../util/text.js';
 
 /** How long a reader waits for the leader. Its last reply then stands. */
 const REPLY_LIMIT_MS = 400;
+const PERIOD_LINE = new RegExp(`^${DUMP_PERIOD} (\\d{1,15})$`);
 
 class HoldHandle implements OpenControlFile {
   private id: number | null = null;
@@ -56,6 +57,8 @@ class HoldHandle implements OpenControlFile {
 export class HoldFiles {
   /** Unix time at which the last good dump on this host completed. */
   dumpSec: number | null = null;
+  /** Each run of the timer reports it again. */
+  dumpPeriodSec: number | null = null;
   private lines = '';
   private asking: Promise<void> | null = null;
 
@@ -66,8 +69,10 @@ export class HoldFiles {
     tree.add(HOLDS_FILE, {
       read: () => this.text(),
       write: (text) => {
-        if (text.trim() !== DUMPED) throw errnoError('EINVAL', 'not the result of a dump');
-        this.dumpSec = this.clock.now().sec;
+        const period = PERIOD_LINE.exec(text.trim())?.[1];
+        if (period !== undefined) this.dumpPeriodSec = Number(period);
+        else if (text.trim() === DUMPED) this.dumpSec = this.clock.now().sec;
+        else throw errnoError('EINVAL', 'not the result of a dump');
       },
     });
   }

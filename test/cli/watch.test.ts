@@ -56,6 +56,8 @@ t.test('the checks after setup', async (t) => {
     [{ ...REMOUNTED, ...NOT_UPLOADED }, /^.*not uploaded to target t-1.*$/],
     [DUMP_FAILED, /^the last metadata dump has failed/],
     [{ runs: { dump: ran(1.1) } }, /^a dump is overdue.*26\.4 h/],
+    [{ runs: { dump: ran(4) }, setup: { dumpPeriodSec: 3 * DAY_SEC } }, /^$/],
+    [{ runs: { dump: ran(4.1) }, setup: { dumpPeriodSec: 3 * DAY_SEC } }, /^a dump is overdue/],
     [{ runs: { dump: ran(-30) } }, /^a dump is overdue: the clock/],
     [{ days: 15 }, /^a scrub is overdue/],
     [{ runs: { scrub: ran(1, false) } }, /bad blocks/],

@@ -5,6 +5,7 @@ import { spawn, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { DumpSchedule } from '../../host/admin/dump_schedule.js';
 import { Background } from '../lib/background.js';
 import { scoutfs } from '../lib/cli.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
@@ -178,6 +179,24 @@ void t.test('the lifecycle of a hold', { skip }, async (t) => {
     await t.test(`${OLD_RELEASE} loads it`, { skip: skipWithoutCommit(OLD_RELEASE) }, async (t) => {
       t.ok((await namesIn(file, await buildRelease(OLD_RELEASE))).has('unsynced-marker'));
     });
+  });
+
+  await t.test('a scheduled dump waits for its period, and an explicit one does not', async (t) => {
+    const schedule = new DumpSchedule(a.show('fsid').trim().replace(/^0+/, ''));
+    t.teardown(() => { schedule.makeDue(); });
+    const scheduled = [...dumpArgs, '--if-due', '--json'];
+    t.match(JSON.parse(await a.must(...scheduled)), { file: /\.dump$/ });
+    t.match(schedule.lastRun(), { status: 0 });
+
+    const last = { endSec: Math.floor(Date.now() / 1000) - 5, durationSec: 600, status: 3 };
+    schedule.record({ err: (line) => t.fail(line) }, last);
+    const before = fs.readdirSync(dir);
+    t.match(await a.scoutfs(...scheduled), { status: 3, out: /"skipped":\s*true/ });
+    t.strictSame(fs.readdirSync(dir), before);
+    t.match(a.show('debug', 'metrics'), /scoutfs_dump_period_seconds":\s*6000/);
+
+    t.match(JSON.parse(await a.must(...dumpArgs, '--json')), { file: /\.dump$/ });
+    t.strictSame(schedule.lastRun(), last);
   });
 
   await t.test('corruption is reported, and displaces no good dump', async (t) => {

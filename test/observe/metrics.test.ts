@@ -29,7 +29,7 @@ import { freePort } from '../lib/mounted.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 /** Series of one mount: what a Prometheus that watches hundreds of them can bear. */
-const SERIES_MAX = 650;
+const SERIES_MAX = 651;
 
 const times = new OpTimes();
 const tape = {
@@ -54,6 +54,7 @@ const sample: Sample = {
   agent: sampleReport({ targets: sampleReport().targets.map((target) => ({ ...target, tape })) }),
   corruption: { blocks: [], total: 1, mergeStalledMs: null, scrubSec: 14 },
   dumpSec: 15,
+  dumpPeriodSec: 250,
   process: { cpuSecs: 1.5, residentBytes: 12, startSec: 13 },
 };
 

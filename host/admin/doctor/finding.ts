@@ -137,6 +137,8 @@ export interface SetupFacts {
   mount: MountFacts | null;
   record: SetupRecord | null;
   runs: Record<Job, RunRecord | null>;
+  /** See `dump_schedule.ts`. */
+  dumpPeriodSec?: number;
   /** Null without systemd; `unknown` if it does not reply. */
   units: VolumeUnits | 'unknown' | null;
   /** The directory beneath the mount; null if this user may not examine it. */

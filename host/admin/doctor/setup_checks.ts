@@ -155,9 +155,10 @@ function fenceFindings({ setups = [] }: Facts): Finding[] {
 }
 
 /** @returns null if the job is not overdue */
-function overdueText({ nowSec }: Facts, { record, runs }: SetupFacts, job: Job): string | null {
-  const lastSec = (runs[job] ?? record)?.sec;
-  if (lastSec === undefined || !isOverdue(job, lastSec, nowSec)) return null;
+function overdueText({ nowSec }: Facts, s: SetupFacts, job: Job): string | null {
+  const lastSec = (s.runs[job] ?? s.record)?.sec;
+  const periodSec = job === 'dump' ? s.dumpPeriodSec : 0;
+  if (lastSec === undefined || !isOverdue(job, lastSec, nowSec, periodSec)) return null;
 
   return `a ${job} is overdue: ${lastSec > nowSec ? 'the clock has gone back since the last one'
     : `this host has completed none for ${ageText((nowSec - lastSec) * 1000)}`}`;

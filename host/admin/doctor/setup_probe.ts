@@ -11,6 +11,7 @@ import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { FENCED_CONFIG_DEFAULT } from '../fencing/config.js';
 import { loadSetup } from '../fencing/daemon.js';
+import { DumpSchedule, periodSecOf } from '../dump_schedule.js';
 import { lastRun, readSetupRecord } from '../health_records.js';
 import { joinPathOf } from '../setup/members.js';
 import { planMountPoint } from '../setup/mount_point.js';
@@ -97,6 +98,7 @@ export async function probeSetup(system: SystemFiles, entry: FstabEntry,
     ...await probeFencing(system, dir), ...await probeUnits(system, entry),
     notifyFault: process.getuid?.() === 0 ? storedProgramFault() : null,
     lacksNotify: !hasNotifyDropIn(),
+    dumpPeriodSec: periodSecOf(record && new DumpSchedule(record.fsid).lastRun(system)),
     runs: {
       dump: record && lastRun(system, 'dump', record.fsid),
       scrub: record && lastRun(system, 'scrub', record.fsid),

@@ -15,6 +15,7 @@ import { createFile } from '../../env/os/whole_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
+import { DumpSchedule, periodSecOf } from '../dump_schedule.js';
 import { isOverdue, lastRun, readSetupRecord, writeSetupRecord } from '../health_records.js';
 import { startShutdownUnit } from '../shutdown_guard.js';
 import { SHUTDOWN_UNIT, agentReportAt, mountUnitOf } from '../units.js';
@@ -109,7 +110,8 @@ export async function renameDumpUnits(oldMeta: string, meta: string): Promise<vo
 function hasRecentDump({ io }: Setup, v: VolumePlan): boolean {
   const fsid = v.fsid.toString(16);
   const last = lastRun(realSystem, 'dump', fsid);
-  return last !== null && !isOverdue('dump', last.sec, io.env.clock.now().sec) &&
+  const periodSec = periodSecOf(new DumpSchedule(fsid).lastRun());
+  return last !== null && !isOverdue('dump', last.sec, io.env.clock.now().sec, periodSec) &&
     namesSafe(DUMP_DIR).some((name) => name.startsWith(`${fsid}-`));
 }
 
@@ -131,6 +133,7 @@ Step[] {
           + `[Service]\nEnvironment="SCOUTFS_DUMP_OPTIONS=${DUMP_OPTIONS}"\n`;
         if (!fs.existsSync(dropIn)) createFile(dropIn, text, { mode: 0o644 });
         await systemctl('daemon-reload');
+        new DumpSchedule(v.fsid.toString(16)).makeDue();
         await unitCommand('start', service).catch(async (e: unknown) => {
           // A failing target must not prevent the local dumps, or those on other targets.
           await activate(s, timer);
@@ -199,7 +202,7 @@ export function omittedServices({ args, dir, hasSystemd }: Setup, v: VolumePlan)
   return hasSystemd ? [] : [
     `Mount at boot and after a crash: mount ${shellWord(dir)}`,
     `Keep the archive agent running: scoutfs archive run -p ${shellWord(dir)}`,
-    `Dump hourly: scoutfs dump-metadata --online --keep=24 --upload ${
+    `Dump hourly: scoutfs dump-metadata --online --keep=24 --upload --if-due ${
       shellWord(v.meta)} ${DUMP_DIR}`,
     `Scrub weekly: scoutfs scrub ${shellWord(dir)}`,
     `Check the health every five minutes: scoutfs doctor --quiet --notify ${

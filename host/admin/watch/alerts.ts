@@ -14,7 +14,7 @@ import type { CheckedFinding } from '../doctor/examine.js';
 import { needsAttention } from '../doctor/finding.js';
 import type { Verdict } from '../doctor/verdict.js';
 
-/** Two hours of the timer, which include the next hourly dump. */
+/** Two hours of the timer, which include the next run of the dump unit. */
 const HELD_RUNS_MAX = 24;
 /** An idle agent notices an outage within so many runs of the timer. */
 const RECENT_RUNS_MAX = 3;

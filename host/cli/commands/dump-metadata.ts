@@ -3,16 +3,19 @@
  * commit of a mounted volume.
  *
  * Exit status: 0 dumped, 1 dumped but the volume is corrupt, 2 no dump was written, 3 dumped but
- * not uploaded.
+ * not uploaded. A run that --if-due skips has the status of the last one, so that its unit stays
+ * failed.
  */
 import * as fs from 'node:fs';
+import type { ScheduledRun } from '../../admin/dump_schedule.js';
+import { dueSecOf } from '../../admin/dump_schedule.js';
+import { timeText } from '../../env/clock.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { dumpMetadata } from '../metadata_dump.js';
+import { FAILED_STATUS, dumpIfDue, dumpMetadata } from '../metadata_dump.js';
 import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
 
-const FAILED_STATUS = 2;
 const KEEP_MAX = 100_000;
 
 /** The number of dumps to keep in the directory FILE; null for a single file. */
@@ -43,14 +46,32 @@ function checkUsage(args: Args, io: CommandIo): void {
   if (args.flag('no-check') && args.flag('anonymous')) {
     throw new UsageError('--no-check cannot be used with --anonymous');
   }
+  if (args.flag('if-due') && !(args.flag('online') && args.value('keep') !== undefined)) {
+    throw new UsageError('--if-due needs --online and --keep');
+  }
   if (args.flag('upload')) checkUpload(args);
+}
+
+function reportSkipped(args: Args, io: CommandIo, last: ScheduledRun): number {
+  const metaDevice = args.positional(0);
+  const dueSec = dueSecOf(last);
+  const text = `the next one is due at ${timeText({ sec: dueSec, nsec: 0 })} UTC; to dump now, `
+    + 'omit --if-due';
+
+  if (last.status !== 0) {
+    io.err(`${metaDevice}: the last scheduled dump had exit status ${last.status}, and ${text}`);
+  } else if (!args.flag('quiet')) {
+    io.out(`The last scheduled dump of ${metaDevice} took ${last.durationSec} s, so ${text}.`);
+  }
+  io.result({ metaDevice, skipped: true, due_sec: dueSec });
+  return last.status;
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   checkUsage(args, io);
   const metaPath = args.positional(0);
 
-  const { status, dumped: { head, bytes, unreadable }, path, uploads } = await dumpMetadata(io, {
+  const result = await (args.flag('if-due') ? dumpIfDue : dumpMetadata)(io, {
     metaPath,
     path: args.positional(1),
     bytesPerSec: rateOf(args),
@@ -63,7 +84,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     force: args.flag('force'),
     isQuiet: args.flag('quiet'),
   });
+  if (!('dumped' in result)) return reportSkipped(args, io, result);
 
+  const { status, dumped: { head, bytes, unreadable }, path, uploads } = result;
   io.result({ metaDevice: metaPath, file: path, bytes, ...head, unreadable,
     ...args.flag('upload') && { uploads: uploads ?? [] } });
   return status;
@@ -80,6 +103,8 @@ export const dumpMetadataCommand: CommandSpec = {
     RATE_OPTION,
     { long: 'keep', value: 'N', description: 'FILE is a directory: add a dump to it, and remove ' +
       "all but the volume's latest N good dumps, and more if space runs out" },
+    { long: 'if-due', description: 'With --online and --keep, skip the dump if hourly runs would ' +
+      'otherwise take more than a tenth of the time' },
     { long: 'upload', description: 'With --online, also copy the dump to the targets of the ' +
       "volume's archive, encrypted like them" },
     { long: 'no-check', description: 'Verify the checksums of all blocks, but skip the ' +

@@ -71,6 +71,7 @@ export interface Sample {
   corruption: Pick<CorruptionLog, 'blocks' | 'total' | 'mergeStalledMs' | 'scrubSec'>;
   /** Unix time of the last good online dump. */
   dumpSec: number | null;
+  dumpPeriodSec: number | null;
   process: { cpuSecs: number; residentBytes: number; startSec: number };
 }
 
@@ -126,6 +127,7 @@ export class Sampler {
       reservedBytes: reservedMetaBlocks(this.clients) * BLOCK_LG_SIZE,
       agent: this.s.agentFile.report, corruption: client.corruption,
       dumpSec: client.holdFiles.dumpSec,
+      dumpPeriodSec: client.holdFiles.dumpPeriodSec,
       process: { cpuSecs: (user + system) / 1e6, residentBytes: process.memoryUsage.rss(),
         startSec: this.startSec },
     };

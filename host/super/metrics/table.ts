@@ -289,6 +289,9 @@ const FAULTS: readonly Metric[] = [
   { name: 'scoutfs_dump_time_seconds', group: 'Faults', type: 'gauge',
     help: 'Unix time of the last good online metadata dump on this host; absent before the first',
     read: (s) => s.dumpSec },
+  { name: 'scoutfs_dump_period_seconds', group: 'Faults', type: 'gauge',
+    help: 'Least time between scheduled metadata dumps on this host; absent until the timer runs',
+    read: (s) => s.dumpPeriodSec },
   counted('Faults', 'scoutfs_fence_errors_total', 'quorum_fence_error',
     'Fence requests that failed or timed out'),
   countedBy('Faults', 'scoutfs_refusals_total', 'what', {
