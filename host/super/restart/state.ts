@@ -62,13 +62,14 @@ export function encodeState(state: RestartState): string {
 
 /** @throws EINVAL for another version, and for an unknown or missing section */
 export function decodeState(text: string): RestartState {
-  const { version, [NFS_SECTION]: _, ...state } =
+  const { version, ...state } =
     decodeSaved(text) as RestartState & { version: number; [NFS_SECTION]?: true };
   if (version !== VERSION) {
     throw errnoError('EINVAL', `the daemon's state has version ${version}, and this release reads `
       + `version ${VERSION}; this upgrade needs an unmount`);
   }
 
+  Reflect.deleteProperty(state, NFS_SECTION);
   const names = Object.keys(state);
   const odd = names.find((name) => !SECTIONS.includes(name)) ??
     SECTIONS.find((name) => !names.includes(name));

@@ -51,9 +51,12 @@ t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 
 
     const program = execFile(join(root, 'program'), ['600']);
     t.teardown(() => program.kill());
-    await using _read = await fs.promises.open(join(root, 'read'), O_RDONLY | O_NONBLOCK);
-    await using _agent = await openFile(upper('agent'), 'scan');
-    await using _earlier = await fs.promises.open(upper('earlier agent'), O_NOATIME | O_NONBLOCK);
+    const files = [
+      await fs.promises.open(join(root, 'read'), O_RDONLY | O_NONBLOCK),
+      await openFile(upper('agent'), 'scan'),
+      await fs.promises.open(upper('earlier agent'), O_NOATIME | O_NONBLOCK),
+    ];
+    t.teardown(() => Promise.all(files.map((file) => file[Symbol.asyncDispose]())));
 
     await using volume = await openMountedVolume(node.mnt);
     const inos = names.map((name) => fs.statSync(upper(name), { bigint: true }).ino);

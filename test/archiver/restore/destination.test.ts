@@ -7,6 +7,7 @@ import type { Test } from 'tap';
 import { ArchiveFile } from '../../../host/api/file.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { TreeWriter } from '../../../host/archiver/restore/tree_writer.js';
+import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { O_TMPFILE } from '../../../host/env/os/tree_calls.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { skipUnlessNightly } from '../../lib/mounted.js';
@@ -115,7 +116,7 @@ t.test('no hard link is made to a file that has replaced the first name', async 
 
   // The first name is complete when the walk reaches the second one.
   const leaf = Reflect.get(TreeWriter.prototype, 'leaf');
-  t.capture(TreeWriter.prototype, 'leaf', function (this: TreeWriter, level, entry) {
+  t.capture(TreeWriter.prototype, 'leaf', function (this: TreeWriter, level, entry: Leaf) {
     if (String(entry.name) === 'z') fs.renameSync(other, first);
     return leaf.call(this, level, entry);
   });
