@@ -51,6 +51,7 @@ function element(name: string, content: string | number | boolean): string {
 }
 
 function operation(method: string, key: string, query: URLSearchParams): string {
+  if (query.has('lifecycle')) return 'GetBucketLifecycleConfiguration';
   if (key === '') return query.has('uploads') ? 'ListMultipartUploads' : 'ListObjectsV2';
   if (query.has('restore')) return 'RestoreObject';
   if (query.has('uploads')) return 'CreateMultipartUpload';
@@ -154,6 +155,9 @@ export class MockS3 {
     }
     const storageClass = String(headers['x-amz-storage-class'] ?? 'STANDARD');
     if (op.startsWith('List')) return this.list(request);
+    if (op === 'GetBucketLifecycleConfiguration') {
+      return errorReply(404, 'NoSuchLifecycleConfiguration');
+    }
     if (op === 'CreateMultipartUpload') {
       const uploadId = `id+/=${++this.uploadNr}`;
       this.uploads.set(uploadId, { key, storageClass, parts: new Map() });

@@ -105,7 +105,8 @@ t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
     rm grants/OLD; : >requests
     echo text >$DIR/f; scoutfs archive copy $DIR/f; scoutfs archive release $DIR/f
     [ "$(timeout 60 cat $DIR/f)" = text ]; grep 'NEW GetObject a/c/' requests
-    fails grep denied requests
+    # A key for one prefix cannot read the bucket's lifecycle rules, and does not have to.
+    fails grep -P 'denied \w+ (?!GetBucketLifecycle)' requests
 
     # A run that was killed before it updated the kit.
     keys LAST ' a/'; cp LAST $CONFIG/s3.keys

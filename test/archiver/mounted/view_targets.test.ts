@@ -117,7 +117,9 @@ t.test('a view reads from the other target while one is silent', HOW, async (t) 
   const rig = await SafetyRig.mounted(t);
   const { s3, target } = await startBucket(t, rig);
   const near = target.replace('}', ', timeout: 1h}');
-  fs.writeFileSync(rig.policy, `after: 0s\ntargets: {near: ${near}, far: ${rig.folder('far')}}\n`);
+  // Without the rule, the directory would be read first.
+  fs.writeFileSync(rig.policy, `after: 0s\ntargets: {near: ${near}, far: ${rig.folder('far')}}\n`
+    + 'rules: [{copies: [near, far]}]\n');
   rig.sh('echo text >f');
   for (const words of [['init', rig.policy], ['run', '--once']]) {
     t.equal((await archive(rig, ...words, '-p', rig.mnt)).status, 0);
