@@ -5,7 +5,8 @@
  * `offline/catalogue.ts` generates the catalogues, and `offline/judge.ts` compares the volumes.
  */
 import t from 'tap';
-import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+import { skipUnlessNightly } from '../lib/mounted.js';
+import { WITH_BUCKET, WITH_TAPE, passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 import { seedRange } from '../lib/seeds.js';
 
 const skip = skipWithoutRecoverHost();
@@ -71,3 +72,22 @@ t.test('it refuses before any change, and the result can be used', { skip }, asy
     [ $(version) = 3 ]; echo more >>sibling; [ $(version) -gt 1000000000 ]
     cd /; works /dev/newmeta /dev/newdata`);
 });
+
+/** The targets, and what the new host does before the recovery. */
+const SITES = {
+  'an encrypted bucket, after the loss of the other target':
+    [WITH_BUCKET, 'rm -r /backup/near; LOST="--lost-target near" STATUS=4'],
+  tape: [WITH_TAPE, ''],
+};
+
+for (const [name, [targets, preparation]] of Object.entries(SITES)) {
+  t.test(`inodes keep their numbers with ${name}`, { skip: skipUnlessNightly() || skip },
+    async (t) => {
+      passes(t, String.raw`${targets}
+        numbers() { find $DIR -name .scoutfs-archive -prune -o -printf '%i %p\n' | sort; }
+        create; late_files; archive; remember; numbers >/scratch/numbers
+        lose_host; LOST= STATUS=3; ${preparation}
+        recover $STATUS --yes --no-dump --original-gone $LOST $KIT $NEW $DIR
+        numbers | diff /scratch/numbers -; same_files`);
+    });
+}
