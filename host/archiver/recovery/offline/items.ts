@@ -136,8 +136,9 @@ export class PlanItems {
   /** Sets the fields of the inode item that the encoder cannot know. */
   private completeInode(head: RunRecord, body: RunRecord, entries: Merge, nr: number): void {
     const { directories, o: { fmtVers } } = this.plan;
-    const length = body.view.getUint16(body.at + KEY_BYTES, true);
-    const value = new DataView(body.view.buffer, body.view.byteOffset + body.at + ITEM_VALUE, length);
+    const { view, at: item } = body;
+    const length = view.getUint16(item + KEY_BYTES, true);
+    const value = new DataView(view.buffer, view.byteOffset + item + ITEM_VALUE, length);
     const inode = decodeInode(value, length, fmtVers, head.first, this.inode);
     inode.metaSeq = this.metaSeqOf(nr);
 
