@@ -10,8 +10,8 @@ import { programUrl } from '../../../env/paths.js';
 import type { Thread } from '../../../env/thread.js';
 import { startThread } from '../../../env/thread.js';
 
-/** More threads would wait for the main one, and each needs about 80 MiB. */
-const THREADS_MAX = 6;
+/** More threads would wait for the main one, and each needs about 140 MiB. */
+const THREADS_MAX = 4;
 
 export interface PartJob {
   bytes: Uint8Array;
