@@ -16,6 +16,8 @@
  *            target has a container
  *   rebuild, rebuild-speed  a rebuild into a new volume; the file count, 100 files, and one's data
  *   rebuild-lost  see lost.ts; all originals are back, and the staged data of one
+ *   recover  a recovery onto two blank devices, without a dump; `check`, 100 files, and the data
+ *            of three
  *   wait     a write of 20 MiB to a 32 MiB device, at least 5 s after an agent has started with the
  *            pass due; the previous file was released, and the write began during the pass
  *   memory   a whole audit and the first 5% of a base, with the catalogue's index paused; the lines
@@ -35,13 +37,14 @@ import { huge, memory, release, status, wait } from './agent.js';
 import { rebuildLost } from './lost.js';
 import { check, dump, rebuild, rebuildSpeed, repair } from './offline.js';
 import { random, stat } from './random.js';
+import { recover } from './recover.js';
 import { printHeader, printNote } from './report.js';
 import { GIB, Site } from './site.js';
 import type { Settings } from './volumes.js';
 
 /** In this order, no row is affected by what earlier ones have done to a shared volume. */
 const ROWS = { check, dump, stat, status, random, release, repair, 'rebuild-speed': rebuildSpeed,
-  rebuild, 'rebuild-lost': rebuildLost, wait, memory, huge };
+  rebuild, 'rebuild-lost': rebuildLost, recover, wait, memory, huge };
 const NAMES = Object.keys(ROWS);
 const SIZE_UNIT = 10_000;
 
