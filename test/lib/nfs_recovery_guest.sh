@@ -68,10 +68,12 @@ recover --catch-up; judge rollback
 
 open_files c; open_files d
 stop; s umount $DIR; blank
-recover --no-dump; judge rebuild
+# An empty volume is filled on its mount, which renumbers all files.
+s mkfs -A -Q 0,127.0.0.1,17000 meta data
+recover --force; judge rebuild
 
 open_files e
 s dump-metadata --online --upload /tmp/meta /tmp/dump
 open_files f
 stop; s umount $DIR; blank
-recover; judge dump
+recover --dump /tmp/dump; judge dump

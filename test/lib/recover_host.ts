@@ -20,6 +20,8 @@ const PRELUDE = String.raw`
 DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
 OLD="--meta /dev/meta --data /dev/data" NEW="--meta /dev/newmeta --data /dev/newdata"
 TARGETS="--target /backup/near"
+# By default, the route depends on the time between the dump and the last catalogue part.
+DUMP="--dump /scratch/latest.dump"
 
 # Arguments: the expected exit status, and a command. Without systemd, 3 means success.
 exits() {

@@ -11,7 +11,7 @@ t.test('a drill has another fsid than the living volume, and changes no target',
   passes(t, String.raw`
     history
     fingerprint /backup >targets; cp -a /backup before
-    scoutfs recover --drill $KIT >out 2>&1 &
+    scoutfs recover --drill $DUMP $KIT >out 2>&1 &
     until grep -q 'Roll forward' out; do kill -0 $!; sleep 0.01; done
     # The drill's mount has another fsid than the live one.
     [ $(sort -u /run/scoutfs/.mounts/*/fsid | wc -l) = 2 ]
@@ -36,7 +36,7 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     archive; dump; echo more | tee -a $DIR/a/2 >$DIR/a/new; archive
     has_note() { [ $(grep -c "data of $1 files whose rule makes no copies" $2) = 1 ]; }
 
-    recover 0 --drill $KIT; has_note 21 out; omits 'a/[0-9]'
+    recover 0 --drill $DUMP $KIT; has_note 21 out; omits 'a/[0-9]'
     echo uncatalogued >$DIR/a/last; scoutfs umount $DIR
     cp -a /backup saved; cp --sparse=always /scratch/{meta,data} .
     undo() {
@@ -47,7 +47,7 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     is_lossless() {
       recover 3 $KIT "${'$'}{@:2}" $DIR; has_note $1 out; has_note $1 $CONFIG/recovery-*.txt; undo
     }
-    is_lossless 21 $NEW
+    is_lossless 21 $NEW $DUMP
     is_lossless 21 $NEW --no-dump
     is_lossless 22 --meta /dev/meta --data /dev/newdata
 
@@ -87,7 +87,7 @@ rules: [{match: "*.out", larger: 1K, copies: []}, {copies: [near], after: 1d}]' 
     TARGETS="--policy policy"; create
     seq 1000 | tee $DIR/large.out >$DIR/shrunk.out; scoutfs archive run --once -p $DIR; dump
     seq 10 >$DIR/shrunk.out; scoutfs archive run --once -p $DIR
-    recover 4 --drill $KIT; says '^loss: shrunk.out: '; says 'gives up the data of 1 file '`);
+    recover 4 --drill $DUMP $KIT; says '^loss: shrunk.out: '; says 'gives up the data of 1 file '`);
 });
 
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {

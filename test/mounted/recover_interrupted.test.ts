@@ -60,7 +60,7 @@ t.test('a kill after the roll-forward hides no loss', { skip }, async (t) => {
     create; dump; echo uncopied >$DIR/uncopied; scoutfs archive run --once -p $DIR; lose_host
     parts() { ls /backup/near/n | grep -c '^0'; }
     before=$(parts)
-    scoutfs recover $KIT $NEW $DIR >out 2>&1 </dev/null &
+    scoutfs recover $DUMP $KIT $NEW $DIR >out 2>&1 </dev/null &
     until [ $(parts) -gt $before ]; do kill -0 $!; done
     kill -9 $!; wait $! || :
 

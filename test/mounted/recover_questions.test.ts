@@ -161,7 +161,7 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     scoutfs archive policy -p $DIR >policy; echo 'rules: [{copies: [near], release: never}]' >>policy
     scoutfs archive policy --confirm -p $DIR policy; scoutfs archive kit -p $DIR $KIT
     head -c 1100M <(yes) >$DIR/large; archive
-    recover 0 --drill $KIT; says 'Rolled forward'; says 'Read .*1[.]1 GiB'
+    recover 0 --drill $DUMP $KIT; says 'Rolled forward'; says 'Read .*1[.]1 GiB'
     recover 0 --drill --sample 1 $KIT; says 'Read 1 container'
 
     sed '/AGE-SECRET-KEY/d; s/^sha256:.*/sha256: edited/' $KIT >keyless

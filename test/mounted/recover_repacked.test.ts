@@ -130,17 +130,17 @@ const LOSS_POINTS: readonly [title: string, options: { skip: false | string }, s
 
   ['the dump is older than the deletions', nightly, `
     dump; repack; catalogue; lose_host
-    recovers_with_losses $NEW; says 'Load the dump'`],
+    recovers_with_losses $NEW $DUMP; says 'Load the dump'`],
 
   ['the new indexes have a copy, and the packs do not', nightly, `
     dump; repack
     catalogue $GIT/objects/pack/*.idx $GIT/packed-refs $RESTIC_REPOSITORY/index $BORG_REPO/index.*
-    lose_host; recovers_with_losses $NEW`],
+    lose_host; recovers_with_losses $NEW $DUMP`],
 
   ['the new packs have a copy, and the indexes do not', nightly, `
     dump; repack
     catalogue $GIT/objects/pack/*.pack $RESTIC_REPOSITORY/data $BORG_REPO/data
-    lose_host; recovers_with_losses $NEW`],
+    lose_host; recovers_with_losses $NEW $DUMP`],
 
   ['the data device is lost before the catalogue has the deletions', { skip }, `
     repack; scoutfs umount $DIR; blank data
@@ -215,7 +215,7 @@ const nightlyWithSqlite = { skip: skipUnlessNightly() || withSqlite.skip };
 
 const DATABASE_ROUTES: typeof LOSS_POINTS = [
   ['SQLite gets no journal of another state from a dump', withSqlite, `
-    lose_host; recover 4 $KIT $NEW $DIR; says 'Load the dump'; databases_work`],
+    lose_host; recover 4 $DUMP $KIT $NEW $DIR; says 'Load the dump'; databases_work`],
 
   ['SQLite gets no journal of another state from a rebuild', nightlyWithSqlite, `
     lose_host; recover 4 $KIT $NEW --no-dump $DIR; databases_work`],

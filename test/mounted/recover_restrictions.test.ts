@@ -29,7 +29,7 @@ t.test('only the private mount of recover is unrestricted', { skip }, async (t) 
   passes(t, String.raw`${HISTORY}
     PRIVATE=/run/scoutfs/.recover/mnt-archive/mnt OPTIONS=metadev_path=/dev/newmeta
     interrupt() {
-      : >out; scoutfs recover $KIT $NEW $DIR >out 2>&1 </dev/null &
+      : >out; scoutfs recover $DUMP $KIT $NEW $DIR >out 2>&1 </dev/null &
       until grep -q '] Roll' out; do kill -0 $! || { cat out; return 1; }; sleep 0.005; done
       kill -9 $!; wait $! || :
     }

@@ -13,7 +13,7 @@ const skip = skipUnlessNightly() || skipWithoutRecoverHost();
 const SITUATIONS: Record<string, { disaster: string; recover: string; devices: string }> = {
   'both devices are lost': {
     disaster: 'history; lose_host',
-    recover: '3 $KIT $NEW $DIR',
+    recover: '3 $DUMP $KIT $NEW $DIR',
     devices: '/dev/newmeta /dev/newdata',
   },
   'both devices are lost, without a dump': {

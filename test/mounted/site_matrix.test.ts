@@ -6,7 +6,7 @@
  * The expected result is the site as it was, except for the rows of matrix/exceptions.ts. Each of
  * them must be a sentence of the manual and of the recovery's plan, and must really occur.
  *
- * TAP_GREP=$'/directories/\n/no dump/' selects a route. SCOUTFS_TEST_CHECKOUT=DIR runs the
+ * TAP_GREP=$'/directories/\n/offline/' selects a route. SCOUTFS_TEST_CHECKOUT=DIR runs the
  * programs of another built checkout. The files site_matrix_* have the nightly sites.
  */
 import * as fs from 'node:fs';

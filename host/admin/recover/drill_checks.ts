@@ -8,7 +8,7 @@
  *   - the targets are reached only through `drill_site.ts`
  *   - a failure is dropped only if a repetition passes, or the newest catalogue explains it
  */
-import type { Recovery, RecoveryEffects } from '../../archiver.js';
+import type { PlanEffects, Recovery, RecoveryEffects } from '../../archiver.js';
 import { FrozenCatalogue, expiryProblems, listDumps, verifyParts } from '../../archiver.js';
 import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
@@ -37,6 +37,8 @@ export interface DrillRun extends Site {
   kitPath: string;
   /** Of `--at`. */
   atMs: number | undefined;
+  /** Without them, no volume is written offline. */
+  planEffects?: PlanEffects;
   /** With the kit's keys. */
   recoveryEffects(): RecoveryEffects;
   /** Replaces the site's volume with the one that a recovery would create on two blank devices. */
@@ -67,10 +69,10 @@ async function listArchive(run: DrillRun): Promise<Listing> {
   return { dumpNames, text, reachesAll: unreachable.length === 0 };
 }
 
-async function examine({ kit, kitPath, report }: DrillRun, recovery: Recovery):
+async function examine({ kit, kitPath, planEffects, report }: DrillRun, recovery: Recovery):
 Promise<ArchiveFacts> {
   const archive = await examineArchive(recovery,
-    { kit, kitPath, allowGaps: false, isDrill: true, processes: undefined });
+    { kit, kitPath, planEffects, allowGaps: false, isDrill: true, processes: undefined });
   for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);
   for (const name of archive.empty) report.add('failure', `target ${name} has no catalogue`);
   for (const problem of archive.problems) report.add('failure', problem);
@@ -93,7 +95,8 @@ Promise<DrillVolume> {
   await using recovery = await openTargets(run, frozen);
   const archive = await examine(run, recovery);
   const dumps = archive.dumps.filter(({ name }) => listing.dumpNames.includes(name));
-  const volume = await run.createVolume(recovery, { ...archive, dumps });
+  const volume = await run.createVolume(recovery, { ...archive, dumps })
+    .finally(() => archive.plan?.close());
 
   // An unreachable target is a failure already, and the others are still worth testing.
   volume.journal.answers.lostTargets = archive.unreachable;

@@ -61,6 +61,8 @@ export interface Journal extends Devices {
   doubtsData: boolean;
   /** Whether to turn the sync log on, which a load turns off. */
   needsSyncLog: boolean;
+  /** Whether the plain inodes are written offline. A journal of release 0.6.0 lacks it. */
+  isOffline?: boolean;
 }
 
 export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');

@@ -29,6 +29,7 @@ import { mountOptionLines, publish } from './publish.js';
 import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Request, Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
+import { durationText } from './source.js';
 import type { Survey } from './survey.js';
 import { formatLines } from './volume_format.js';
 import { checkUnchanged, createVolume, lossText, realLosses, saveLosses, setSlots, withoutExempt }
@@ -118,7 +119,7 @@ export function expectedLosses(s: Request, found: Survey): string[] {
 }
 
 function volumeText(found: Survey): string {
-  const { journal: { route, meta, data }, dump } = found;
+  const { journal, journal: { route, meta, data }, archive, dump, choice } = found;
   const source = `Load the dump ${dump?.source ?? 'again'} onto ${meta}`;
   const title = {
     mkfs: `Format ${meta} for metadata and ${data} for data`,
@@ -135,8 +136,10 @@ function volumeText(found: Survey): string {
   });
 
   const isNew = route.volume === 'mkfs' || dump !== null;
-  const format = isNew ? formatLines({ meta, data }, found.archive.volumeFormat, dump?.head) : [];
-  return [title, ...format, ...destroyed].join('\n');
+  const format = isNew ? formatLines({ meta, data }, archive.volumeFormat, dump?.head) : [];
+  const duration = isNew && route.situation === 'both_lost' ? [durationText(journal, archive)] : [];
+  return [title, ...choice === null ? [] : [choice], ...duration, ...format, ...destroyed]
+    .join('\n');
 }
 
 function publishText({ s, journal: { finalSlots } }: Run): string {
@@ -174,6 +177,7 @@ function beginJournal(run: Run, found: Survey): void {
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
   report.add('note', `${SITUATIONS[journal.route.situation]}.`);
+  if (found.choice !== null) report.add('note', `${found.choice}.`);
   for (const line of expectedLosses(s, { ...found, repair: null })) {
     report.add('note', `Expected loss: ${line}`);
   }

@@ -10,7 +10,8 @@ const DATA_LOST = 'data device lost';
 const METADATA_LOST = 'metadata device lost';
 const CATCH_UP = 'rollback, catching up';
 const REPAIR = 'repair';
-const REBUILDS = ['no dump', 'earlier time'];
+const EARLIER_TIME = 'earlier time';
+const REBUILDS = ['offline', EARLIER_TIME];
 const ELSEWHERE = 'restore to another file system';
 const IN_PLACE = ['restore in place', 'restore --released'];
 const RESTORES = [ELSEWHERE, ...IN_PLACE];
@@ -50,8 +51,16 @@ const OFFLINE = {
 const NEW_HANDLE = {
   aspects: /^handle$/,
   becomes: 'ESTALE',
-  manual: ['sharing.md', 'A file that is restored or rebuilt from the archive gets a new handle.'],
+  manual: ['sharing.md', 'A file that is restored from the archive gets a new handle, unless a '
+    + 'recovery keeps its inode number.'],
   plan: 'The NFS file handles of files that are created again become stale.',
+} as const;
+
+const RESIDUE = {
+  ...NEW_HANDLE,
+  routes: ['offline'],
+  manual: ['reference/offline-rebuild.md', 'and get new numbers.'],
+  plan: 'The NFS file handles of a few files become stale',
 } as const;
 
 const NEW_MTIME = {
@@ -84,10 +93,13 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
 
   {
     ...NEW_HANDLE,
-    routes: REBUILDS,
-    manual: ['limits.md', 'A rebuild changes the inode numbers, so NFS file handles become stale'],
+    routes: [EARLIER_TIME],
+    manual: ['limits.md', 'A rebuild on the mount, as for --at, changes all inode numbers, so NFS '
+      + 'file handles become stale.'],
     plan: 'All NFS file handles become stale',
   },
+  { ...RESIDUE, files: OUTDATED, trees: ['changed'] },
+  { ...RESIDUE, files: /^conflicts\/|^hidden-xattrs\/(?!dir$)|\/hollow$|\/fifo2?$/ },
   { ...NEW_HANDLE, routes: ROLL_FORWARDS, trees: ['new'] },
   { ...NEW_HANDLE, routes: ROLL_FORWARDS, trees: ['changed'], files: UNTOUCHED_EXCLUDED },
   { ...NEW_HANDLE, routes: [DATA_LOST], files: OUTDATED, trees: ['changed'] },
@@ -114,7 +126,7 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
   { ...STALE_JOURNAL, files: /^older-journal$/, aspects: /^state$/, becomes: 'ok 1400 rows' },
 
   {
-    routes: LOSSY.filter((route) => route !== 'earlier time'),
+    routes: LOSSY.filter((route) => route !== EARLIER_TIME),
     files: /^replaced-by-a-lost-file\/log$/,
     trees: ['changed'],
     aspects: EXISTENCE,

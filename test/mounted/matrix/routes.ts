@@ -25,6 +25,13 @@ export interface Recovery {
   beginsNightly?: true;
 }
 
+/** A nightly run of a route, which must have the same result although it is disturbed. */
+export interface Variant extends Recovery {
+  of: string;
+  /** Runs after the dry run. $RECOVER is the command that follows. */
+  disturbance: string;
+}
+
 /** A route that shows the files in another place, or again in their own. */
 export interface Copy {
   name: string;
@@ -49,21 +56,41 @@ const DISCARD = 'scoutfs recover --discard --yes $DIR';
 const ACCEPT_UNVERIFIED = String.raw`cd $DIR; scoutfs archive resolve --keep disk \
   $(sed -nE 's|^loss: /?(.*): its blocks may have been reused.*|\1|p' $REPORT | sort -u)`;
 
+const OFFLINE: Recovery = {
+  name: 'offline',
+  disaster: 'blank meta data; doctor_advises_recover',
+  options: '--no-dump $SLOTS',
+  plan: 'Route: from the catalogue, offline',
+  then: ['metadata device lost'],
+};
+
+export const VARIANTS: readonly Variant[] = [
+  {
+    ...OFFLINE,
+    name: 'offline, with kills',
+    of: OFFLINE.name,
+    disturbance: 'for step in Format Mount Rebuild Verify; do kill_in_step $step $RECOVER; done',
+    then: [],
+  },
+  {
+    ...OFFLINE,
+    name: 'offline, twice before a new base',
+    of: OFFLINE.name,
+    disturbance: 'exits 4 $RECOVER; start; stop; blank meta data; lose_host',
+    then: [],
+  },
+];
+
 export const RECOVERIES: readonly Recovery[] = [
   {
     name: 'dump on a new host',
     prepare: 'dump',
-    disaster: 'blank meta data; lose_host',
+    disaster: 'blank meta data; lose_host; fetch_dump',
+    options: '--dump $DUMP',
     plan: 'with all file data offline',
     then: ['view', "users' view", 'data device lost'],
   },
-  {
-    name: 'no dump',
-    disaster: 'blank meta data; doctor_advises_recover',
-    options: '--no-dump $SLOTS',
-    plan: 'Format /scratch/meta',
-    then: ['metadata device lost'],
-  },
+  OFFLINE,
   {
     name: 'rollback, catching up',
     prepare: 'snapshot',
@@ -88,7 +115,7 @@ export const RECOVERIES: readonly Recovery[] = [
     name: 'data device lost',
     disaster: 'blank data',
     plan: 'The data device is lost',
-    then: ['no dump'],
+    then: ['offline'],
     beginsNightly: true,
   },
   {
@@ -161,14 +188,17 @@ export const DRILL = {
   name: 'drill',
   steps: {
     'a drill beside the living site, which writes to no target': `
-      fingerprint /backup >/scratch/targets
-      exits 4 scoutfs recover --drill $KIT >/scratch/drill 2>&1 || { tail /scratch/drill; false; }
+      fetch_dump; fingerprint /backup >/scratch/targets
+      exits 4 scoutfs recover --drill --dump $DUMP $KIT >/scratch/drill 2>&1 ||
+        { tail /scratch/drill; false; }
       fingerprint /backup | diff /scratch/targets -`,
     'the search for its roll-forward of the dump': "grep 'Rolled forward' /scratch/drill",
     'the search for a file that would come back older': `
       grep -a "^loss.*$CHANGED/merged-increment/full" /scratch/drill`,
-    'a drill in which only files with "copies: []" lack a copy': `cd $DIR; rm */no-copies/flagged
+    'an offline drill in which only files with "copies: []" lack a copy': `
+      cd $DIR; rm */no-copies/flagged
       scoutfs archive resolve --keep disk */conflicts/early $CHANGED/conflicts/late
-      scoutfs archive copy .; once; scoutfs recover --drill $KIT`,
+      scoutfs archive copy .; once
+      scoutfs recover --drill --no-dump $KIT >/scratch/drill; grep 'Route: .* offline' /scratch/drill`,
   },
 };

@@ -12,8 +12,8 @@ import { add } from './facts.js';
 import { followRecovery, misdirectedHandles, takeHandles } from './handles.js';
 import type { Failure, Memory } from './life.js';
 import { Life } from './life.js';
-import type { Copy, Recovery } from './routes.js';
-import { COPIES, DRILL, RECOVERIES } from './routes.js';
+import type { Copy, Recovery, Variant } from './routes.js';
+import { COPIES, DRILL, RECOVERIES, VARIANTS } from './routes.js';
 import { SITES } from './sites.js';
 
 export const OUTCOMES_FILE = 'outcomes.jsonl';
@@ -86,8 +86,8 @@ function useSite(life: Life, { changedTree }: Memory): void {
   life.shell.must('unmount_view; stop_agent');
 }
 
-async function recover(life: Life, route: Recovery, memory: Memory, after: string | null):
-Promise<Facts> {
+async function recover(life: Life, route: Recovery | Variant, memory: Memory,
+  after: string | null): Promise<Facts> {
   const { shell } = life;
   const command = `scoutfs recover $KIT $DEVICES ${route.options ?? ''} $DIR`;
   strike(life, route, memory);
@@ -97,6 +97,7 @@ Promise<Facts> {
   life.attempt('a dry run without effects', `diff <(echo "$BEFORE") <(${FINGERPRINT})`,
     { BEFORE: before });
 
+  if ('of' in route) shell.must(`RECOVER="${command} --yes"; ${route.disturbance}`);
   const { status, output } = shell.run(`${command} --yes`);
   const reportPath = /The report is (\S+)/.exec(output)?.[1];
   if (reportPath === undefined) throw new Error(`${route.name}: ${output}`);
@@ -122,7 +123,7 @@ Promise<Facts> {
   shell.must('rm -r $DIR/probe');
 
   useSite(life, memory);
-  record({ route: route.name, after, memory, facts,
+  record({ route: 'of' in route ? route.of : route.name, after, memory, facts,
     recovery: { plan, status, misdirected, report: fs.readFileSync(reportPath, 'latin1') },
     failures: life.takeFailures() });
   return facts;
@@ -150,7 +151,7 @@ async function follow(life: Life, name: string, memory: Memory): Promise<void> {
     return;
   }
 
-  const first = rowOf(RECOVERIES, name);
+  const first = rowOf([...RECOVERIES, ...VARIANTS], name);
   const facts = await recover(life, first, memory, null);
   if (first.then.length > 0) await recoverAgain(life, first, facts, memory);
 

@@ -13,6 +13,7 @@ const OUTPUT = '/scratch/snippet.out';
 
 const FUNCTIONS = String.raw`
 DIR=${DIR} KIT=${KIT} VIEW=/mnt/view DEVICES="--meta /dev/meta --data /dev/data"
+DUMP=/scratch/latest.dump
 umask 022
 
 # Arguments: the expected exit status, and a command.
@@ -70,6 +71,7 @@ blank() {
 }
 once() { scoutfs archive run --once -p $DIR; }
 dump() { scoutfs dump-metadata -q --online --keep 24 --upload /dev/meta /var/lib/scoutfs/dumps; }
+fetch_dump() { rm -f $DUMP; scoutfs archive dumps --policy $KIT --fetch latest --to $DUMP; }
 snapshot() { stop; mkdir -p /scratch/snapshot; cp /scratch/{meta,data} /scratch/snapshot; start; }
 roll_back() { cp /scratch/snapshot/* /scratch; }
 lose_host() { rm -rf /etc/scoutfs /var/lib/scoutfs/*; : >/etc/fstab; }
@@ -82,6 +84,12 @@ doctor_advises_recover() {
 # Arguments: a process id, and a command that succeeds when that process is ready.
 await() { until "${'$'}{@:2}"; do kill -0 $1; sleep 0.05; done; }
 await_exit() { for pid; do while kill -0 $pid 2>/dev/null; do sleep 0.05; done; done; }
+# Arguments: the first word of a step, and a command, which is killed in that step.
+kill_in_step() {
+  : >/scratch/killed; "${'$'}{@:2}" >/scratch/killed 2>&1 &
+  await $! grep -qE "^\[[0-9/]+\] $1" /scratch/killed
+  sleep 0.0$((RANDOM % 10)); kill -9 $!; wait $! || :
+}
 start_agent() {
   rm -f /run/scoutfs/.agents/*
   for each in $(printf '%s\n' $DIR $WRITER | uniq); do

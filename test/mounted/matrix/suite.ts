@@ -11,7 +11,7 @@ import { tempDir } from '../../lib/shared.js';
 import { EXCEPTIONS } from './exceptions.js';
 import { runOnHost } from './host.js';
 import { judge, oneLine } from './judge.js';
-import { COPIES, DRILL, RECOVERIES } from './routes.js';
+import { COPIES, DRILL, RECOVERIES, VARIANTS } from './routes.js';
 import type { Outcome } from './scenario.js';
 import type { Site } from './sites.js';
 
@@ -52,7 +52,7 @@ function checkOutcome(t: Test, site: Site, outcome: Outcome): void {
     `${title}: the exit status agrees with the report`);
 }
 
-/** @param isFull whether the routes with `beginsNightly` are first recoveries too */
+/** @param isFull whether the routes with `beginsNightly` are first recoveries too, and variants run */
 export async function testSite(t: Test, site: Site, isFull: boolean): Promise<void> {
   const { dir, remove } = tempDir('scoutfs-matrix');
   t.teardown(remove);
@@ -64,8 +64,9 @@ export async function testSite(t: Test, site: Site, isFull: boolean): Promise<vo
   }
 
   const first = RECOVERIES.filter(({ beginsNightly }) => isFull || beginsNightly !== true);
+  const variants = isFull ? VARIANTS : [];
   t.jobs = 2;
-  for (const [nr, { name }] of [...first, ...COPIES, DRILL].entries()) {
+  for (const [nr, { name }] of [...first, ...variants, ...COPIES, DRILL].entries()) {
     t.test(name, async (t) => {
       const hostDir = join(dir, `${nr}`);
       const { error, outcomes } = await runOnHost(hostDir, site, name, builtDir);

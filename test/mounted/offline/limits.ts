@@ -11,6 +11,7 @@ import { realTargetIo } from '../../../host/env/archive_io.js';
 import { realClock as clock } from '../../../host/env/clock.js';
 import { realRandom as random } from '../../../host/env/random.js';
 import { realScratch, realSyncScratch } from '../../../host/env/scratch.js';
+import { startThread } from '../../../host/env/thread.js';
 
 const GIB = 2 ** 30;
 
@@ -24,7 +25,7 @@ export async function checkLimits(target: string): Promise<void> {
   const planOf = async (freeBytes: number, atMs?: number): Promise<OfflinePlan | null> => {
     await using recovery = await open(atMs);
     const scratch = { ...realSyncScratch, freeBytes: () => Promise.resolve(freeBytes) };
-    const planned = await OfflinePlan.make(recovery, { fmtVers: 2, scratch });
+    const planned = await OfflinePlan.make(recovery, { fmtVers: 2, scratch, startThread });
     await planned?.snapshot.close();
     planned?.plan.close();
     return planned?.plan ?? null;

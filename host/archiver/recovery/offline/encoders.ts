@@ -7,8 +7,7 @@
  */
 import { availableParallelism } from 'node:os';
 import { programUrl } from '../../../env/paths.js';
-import type { Thread } from '../../../env/thread.js';
-import { startThread } from '../../../env/thread.js';
+import type { StartThread, Thread } from '../../../env/thread.js';
 
 /** More threads would wait for the main one, and each needs about 140 MiB. */
 const THREADS_MAX = 4;
@@ -36,7 +35,8 @@ export class Encoders implements AsyncDisposable {
   private failure: { error: unknown } | null = null;
   private onChange = (): void => undefined;
 
-  constructor(private readonly fmtVers: number, private readonly use: (runs: Encoded) => void) {}
+  constructor(private readonly o: { fmtVers: number; startThread: StartThread },
+    private readonly use: (runs: Encoded) => void) {}
 
   /** Waits until a thread has taken the part. Calls must not overlap. */
   async start(job: PartJob): Promise<void> {
@@ -56,8 +56,8 @@ export class Encoders implements AsyncDisposable {
   }
 
   private addThread(): void {
-    const thread = startThread<PartJob, Encoded>(
-      programUrl('archiver/recovery/offline/encode_main.js'), { fmtVers: this.fmtVers });
+    const thread = this.o.startThread<PartJob, Encoded>(
+      programUrl('archiver/recovery/offline/encode_main.js'), { fmtVers: this.o.fmtVers });
     thread.onEnd((error) => { this.fail(error ?? new Error('an encoder thread has ended')); });
     thread.onMessage((runs) => {
       try {

@@ -16,6 +16,7 @@ import { DT_DIR, DT_REG } from '../../../core/format.js';
 import { counterAfterLoad } from '../../../core/load_gap.js';
 import type { SyncScratch } from '../../../env/scratch.js';
 import { scratchDir } from '../../../env/scratch.js';
+import type { StartThread } from '../../../env/thread.js';
 import { assert, errnoError } from '../../../observe/errors.js';
 import { num, setNum } from '../../../tools/check/keys.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
@@ -56,10 +57,14 @@ const SCRATCH_FACTOR = 1.5;
 /** A smaller part of the catalogue says little about the rest. */
 const PROJECTED_BYTES_MIN = 8 << 20;
 
-export interface PlanOptions {
+export interface PlanEffects {
+  scratch: SyncScratch;
+  startThread: StartThread;
+}
+
+export interface PlanOptions extends PlanEffects {
   /** The format version of the new volume. */
   fmtVers: number;
-  scratch: SyncScratch;
 }
 
 const inoOfEntry = ({ view, at }: RunRecord): number => num(view, at);
@@ -157,7 +162,7 @@ export class OfflinePlan {
   private async encodeParts(): Promise<Chain | null> {
     const { store, warn, progress } = this.recovery;
     let isValid = true as boolean;
-    await using encoders = new Encoders(this.o.fmtVers, ({ heads, bodies, highestIno, end }) => {
+    await using encoders = new Encoders(this.o, ({ heads, bodies, highestIno, end }) => {
       this.heads.addRun(heads);
       this.bodies.addRun(bodies);
       this.highestIno = Math.max(this.highestIno, highestIno);

@@ -1,0 +1,41 @@
+/**
+ * The route that `recover` and its drill take by default when both devices are lost.
+ * `cli/recover_source` has every reason for a dump.
+ */
+import t from 'tap';
+import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+
+const skip = skipWithoutRecoverHost();
+
+const HELPERS = String.raw`
+# A dump's name has its time.
+age_dumps() {
+  for file in $(find /backup/near/d -type f ! -name '*-20200101T*'); do
+    mv $file $(sed -E 's/-[0-9]{8}T/-20200101T/' <<<$file)
+  done
+}
+inode_numbers() { find $DIR -name .scoutfs-archive -prune -o -printf '%i %P\n' | sort; }
+`;
+
+t.test('the catalogue is preferred only to an older dump', { skip }, async (t) => {
+  passes(t, String.raw`${HELPERS}
+    history; inode_numbers >numbers; dump; lose_host
+    recover 0 -n $KIT $NEW $DIR; says 'Route: from the dump, because it may have changes'
+
+    age_dumps
+    recover 0 -n --dump /scratch/latest.dump $KIT $NEW $DIR; says 'Load the dump'
+    recover 0 --drill $KIT; says 'Route: from the catalogue, offline'; omits 'Rolled forward'
+
+    # Only a dump has the slots of a cluster.
+    scoutfs change-quorum-config -F -Q 0,10.0.0.1,7000 -Q 1,10.0.0.2,7000 /dev/meta
+    fsid=$(ls /backup/near/d | head -n 1 | cut -d- -f1); mkdir /var/lib/scoutfs/dumps
+    scoutfs dump-metadata -q /dev/meta /var/lib/scoutfs/dumps/$fsid-20210101T000000Z.dump
+    recover 0 -n $KIT $NEW $DIR; says 'Route: from the catalogue, offline'
+    says 'Quorum slots: 0,10.0.0.1,7000 1,10.0.0.2,7000'
+    rm /var/lib/scoutfs/dumps/*
+
+    recover 3 $KIT $NEW $DIR; says 'Estimated duration'; says 'cursors become invalid'
+    reports '^note: Route: from the catalogue, offline, because .* older dump'
+    inode_numbers | diff numbers -
+    same_files`);
+});
