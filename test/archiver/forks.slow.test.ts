@@ -8,13 +8,15 @@ import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
 import { START_NAMES } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
+import type { World } from './forks/world.js';
+import { userFiles } from './sim/history.js';
 
 const SEEDS = seedRange(nightly() ? 200 : 5);
 const RANDOM_LENGTH = 8;
 
 /** The steps whose order matters most. The nightly run has all their triples. */
 const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt', 'roll-forward',
-  'takeover', 'takeover-other', 'recover', 'recover-both'];
+  'takeover', 'takeover-other', 'recover', 'recover-both', 'recover-offline'];
 
 const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
   ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
@@ -63,6 +65,25 @@ void t.test('the usual procedures return every file, and archive new work', asyn
 
     t.strictSame(explorer.findings.lines(), [], first);
     t.strictSame([...volume.tree.values()].sort(), versions.protected.sort(), `${first}: files`);
+  }
+});
+
+void t.test('a second disaster follows the offline route before a new base', async (t) => {
+  const inosOf = ({ volume: { cluster } }: World): string[] =>
+    userFiles(cluster).map(({ path, node }) => `${path} ${node.ino}`).sort();
+  const original = await newExplorer().runSequence('archived', []);
+  const first = await newExplorer().runSequence('archived', ['recover-offline']);
+  t.strictSame(inosOf(first), inosOf(original), 'the files have kept their inode numbers');
+
+  for (const sequence of ['recover-offline', 'dump,recover-both', 'change,recover-offline',
+    'change,agent,kill:8,recover-offline', 'work,recover-offline']) {
+    const explorer = newExplorer();
+    const { volume } =
+      await explorer.runSequence('archived', ['recover-offline', ...sequence.split(',')]);
+
+    t.strictSame(explorer.findings.lines(), [], sequence);
+    t.equal(volume.recovering, null, `${sequence}: it has ended`);
+    t.equal(volume.tree.get('thesis'), 'thesis.1', `${sequence}: it has the first files`);
   }
 });
 

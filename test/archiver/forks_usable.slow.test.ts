@@ -7,7 +7,8 @@ import { nightly } from '../lib/mounted.js';
 import { Explorer } from './forks/explore.js';
 
 const ROUTES = ['rebuild', 'load,roll-forward', 'load-offline,roll-forward', 'recover-no-dump',
-  'recover-both', 'recover-meta', 'recover-data', 'recover-at', 'rollback-both,recover'];
+  'recover-offline', 'recover-both', 'recover-meta', 'recover-data', 'recover-at',
+  'rollback-both,recover'];
 
 const HISTORIES: readonly [title: string, steps: string, defaultRoutes: string[]][] = [
   ['only the volume has the repack', 'repack', ['recover-data']],
@@ -16,6 +17,8 @@ const HISTORIES: readonly [title: string, steps: string, defaultRoutes: string[]
   ['only a dump has the repack', 'repack,dump', ['load-offline,roll-forward', 'recover-both']],
   ['a dump and a later part have the repack', 'repack,dump,agent', ['recover-both']],
   ['a second disaster follows at once', 'repack,agent,recover-both', ['recover-no-dump']],
+  ['a second disaster follows the offline route', 'repack,purge,agent,recover-offline',
+    ['recover-offline']],
   ['a second recovery loads the same dump', 'repack,dump,recover-both', ['recover-both']],
   ['a purge follows the dump', 'purge', ['recover-meta']],
   ['a target is down during a purge', 'repack,lose-near,purge,regain',

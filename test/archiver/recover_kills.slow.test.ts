@@ -45,6 +45,7 @@ const RECOVERIES: readonly [
   title: string, start: string, sequence: string, status: number, files: string[],
 ][] = [
   ['a rebuild', 'archived', 'recover-no-dump', 0, NEWEST],
+  ['the offline route', 'archived', 'recover-offline', 0, NEWEST],
   ['a rebuild of an earlier time', 'archived', 'recover-at', 0, PAST],
   ['a dump on two blank devices', 'archived', 'recover-both', 0, NEWEST],
   ['a dump from before a new key', 'rekeyed', 'recover-both', 0, NEWEST],
@@ -56,6 +57,7 @@ const RECOVERIES: readonly [
   ['a rebuild beside an open tip', 'archived', 'rollback-both,takeover,work,recover-both', 4,
     MERGED],
   ['a rebuild after a repack', 'repacked', 'recover-no-dump', 4, WITH_NEW_DB],
+  ['the offline route after a repack', 'repacked', 'recover-offline', 4, WITH_NEW_DB],
   ['a repack that only the dump has', 'unpacked', 'repack,dump,recover-both', 4, WITH_OLD_DB],
   ['a lost data device after a repack', 'unpacked', 'repack,recover-data', 4, WITH_OLD_DB],
   ['a lost metadata device after a repack and a purge', 'unpacked',

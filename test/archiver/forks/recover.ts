@@ -19,6 +19,7 @@ import { orRefuse } from '../../../host/admin/recover/survey.js';
 import { backupSource, load, moveTo, newestDump, repairWithoutData } from './devices.js';
 import { hostOf } from '../sim_host.js';
 import { realKit } from './kit.js';
+import { SIM_PLAN_EFFECTS, writeOffline } from './offline.js';
 import type { Effects, Outcome } from './process.js';
 import { runProcess } from './process.js';
 import { shownBy } from './usable.js';
@@ -34,6 +35,8 @@ export interface Request {
   /** With `--at`. */
   isPast?: boolean;
   ignoresDump?: boolean;
+  /** The plain inodes are written offline, if the catalogue allows that. */
+  isOffline?: boolean;
 }
 
 type Kind = Parameters<LossReport['add']>[0];
@@ -47,11 +50,12 @@ function siteOf(world: World, effects: Effects, report: LossReport): Site {
   };
 }
 
-async function examine(world: World, effects: Effects, atMs?: number): Promise<ArchiveFacts> {
+async function examine(world: World, effects: Effects, atMs?: number, isOffline = false):
+Promise<ArchiveFacts> {
   const kit = realKit(world.kit);
   await using recovery = await openKitTargets(effects, kit, { atMs });
-  return await examineArchive(recovery,
-    { kit, kitPath: 'KIT', allowGaps: false, processes: undefined });
+  return await examineArchive(recovery, { kit, kitPath: 'KIT', allowGaps: false,
+    processes: undefined, planEffects: isOffline ? SIM_PLAN_EFFECTS : undefined });
 }
 
 function deviceFacts(role: 'metadata' | 'data', volume: Readonly<Volume> | undefined): DeviceFacts {
@@ -75,10 +79,13 @@ async function factsOf(world: World, effects: Effects, { lost, ignoresDump }: Re
   };
 }
 
-async function plan(world: World, effects: Effects, request: Request):
-Promise<Recovering['journal']> {
+interface Planned extends Pick<ArchiveFacts, 'plan'> {
+  journal: Recovering['journal'];
+}
+
+async function makePlan(world: World, effects: Effects, request: Request): Promise<Planned> {
   const at = request.isPast === true ? { text: '', ms: world.past.atMs } : null;
-  const archive = await examine(world, effects, at?.ms);
+  const archive = await examine(world, effects, at?.ms, request.isOffline);
   const hasOpenTips = archive.hasOpenTips && at === null;
 
   const facts = { ...await factsOf(world, effects, request, archive), hasOpenTips };
@@ -87,18 +94,20 @@ Promise<Recovering['journal']> {
     { isOriginalGone: true, lostTargets: archive.unreachable, rollback: request.rollback };
   orRefuse(checkAnswers(route, hasOpenTips, answers));
 
-  return {
+  const journal: Planned['journal'] = {
     route, at, answers, hasOpenTips, head: archive.head, lease: archive.lease, meta: 'metadata',
     phase: 'volume', startedMs: world.nowMs, isRestarted: false, doubtsData: false,
   };
+  return { journal, plan: archive.plan };
 }
 
 /** @returns the losses of a repair */
-async function createVolume(world: World, { route }: Recovering['journal']):
+async function createVolume(world: World, { journal: { route }, plan }: Planned):
 Promise<Recovering['losses']> {
   if (route.volume === 'repair') return repairWithoutData(world);
 
   if (route.volume === 'mkfs') moveTo(world, world.newVolume('rebuilt'));
+  if (route.volume === 'mkfs' && plan !== null) writeOffline(world.volume.cluster, plan);
   if (route.volume === 'load') await load(world, route.situation === 'both_lost');
   return [];
 }
@@ -168,19 +177,20 @@ export async function continueRecovery(world: World): Promise<Outcome & { report
 /** Plans a recovery, and creates its volume. @returns false if the plan has refused */
 export async function beginRecovery(world: World, request: Request): Promise<boolean> {
   const { killAfter } = world;
-  const planned: Recovering['journal'][] = [];
+  const plans: Planned[] = [];
   await runProcess(world, `recover KIT: ${JSON.stringify(request)}`, async (effects) => {
-    planned.push(await plan(world, effects, request));
+    plans.push(await makePlan(world, effects, request));
     return 0;
   });
 
-  const [journal] = planned;
-  if (journal === undefined) return false;
+  const [planned] = plans;
+  if (planned === undefined) return false;
 
+  const { journal } = planned;
   const metadata = journal.route.volume === 'load' ? newestDump(world) : world.volume;
   const shown = shownBy(world, journal.route.volume === 'mkfs' ? null : metadata);
 
-  const losses = await createVolume(world, journal);
+  const losses = await createVolume(world, planned);
   // With the repair's leading slash, a line does not excuse a missing archived version.
   const report = losses.filter(({ kind }) => kind === 'removed')
     .map(({ path }) => `loss: /${path}: the repair has removed it`);

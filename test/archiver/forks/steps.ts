@@ -199,6 +199,8 @@ export const STEPS: Readonly<Record<string, Step>> = {
   'recover-data': recover({ lost: 'data', rollback: 'catch-up' }, isFinished),
   'recover-both': recover({ lost: 'both', rollback: 'catch-up' }),
   'recover-no-dump': recover({ lost: 'both', rollback: 'catch-up', ignoresDump: true }),
+  'recover-offline':
+    recover({ lost: 'both', rollback: 'catch-up', ignoresDump: true, isOffline: true }),
   'recover-at': recover({ lost: 'both', rollback: 'catch-up', isPast: true }),
   'recover-again': { applies: isRecovering, run: finishRecovery },
 

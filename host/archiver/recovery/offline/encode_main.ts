@@ -12,11 +12,12 @@ const AGES_PER_PART = 2 ** 32;
 
 const self = threadSelf<PartJob, Encoded, { fmtVers: number }>();
 
-function encodePart(encoder: Encoder, { bytes, archive, id, partAge }: PartJob): void {
+export function encodePart(encoder: Encoder, { bytes, archive, id, partAge }: PartJob,
+  reply: (runs: Encoded) => void): void {
   let age = (partAge + 1) * AGES_PER_PART;
   let highestIno = 0;
   const post = (end: Encoded['end']): void => {
-    self?.post({ heads: encoder.heads.take(), bodies: encoder.bodies.take(), highestIno, end });
+    reply({ heads: encoder.heads.take(), bodies: encoder.bodies.take(), highestIno, end });
   };
 
   try {
@@ -38,5 +39,5 @@ function encodePart(encoder: Encoder, { bytes, archive, id, partAge }: PartJob):
 
 if (self !== null) {
   const encoder = new Encoder(self.data.fmtVers);
-  self.onMessage((job) => { encodePart(encoder, job); });
+  self.onMessage((job) => { encodePart(encoder, job, (runs) => { self.post(runs); }); });
 }
