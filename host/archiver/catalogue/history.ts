@@ -35,7 +35,7 @@ import type { Entry, SnapshotView } from './snapshot.js';
 type Path = readonly Buffer[];
 
 export interface LastState {
-  /** The last part at which the path existed. */
+  /** The last part with this state of the path. */
   part: ListedPart;
   /** One for each name of the path. */
   entries: Entry[];
@@ -62,8 +62,11 @@ interface Range {
 
 /** Stored as `DIR NAME ORDER FROM TO ENDING DIRECTORY NLINK INO NEW CHANGE NEXT JSON`. */
 export interface Span extends Range {
-  /** Hexadecimal. */
+  /** Hexadecimal, like `name` and `order`. */
+  dir: string;
   name: string;
+  /** Greater for a later line. */
+  order: string;
   /** What happens to the name at `to`. `carried`: a directory above it is moved. */
   ending: 'kept' | 'deleted' | 'moved' | 'carried';
   /** The inode number of a directory; 0 for other types. */
@@ -118,10 +121,10 @@ const NO_PLACES: ReadonlySet<string> = new Set();
 
 function parseSpan(line: string): Span {
   const json = line.indexOf('{');
-  const [, name = '', , from, to, ending, directory, nlink, ino, isNew, change, next] =
-    line.slice(0, json).split(' ');
+  const [dir = '', name = '', order = '', from, to, ending, directory, nlink, ino, isNew, change,
+    next] = line.slice(0, json).split(' ');
   const changedIn = Number(next);
-  return { name, from: Number(from), to: Number(to), ending: ending as Span['ending'],
+  return { dir, name, order, from: Number(from), to: Number(to), ending: ending as Span['ending'],
     directory: Number(directory), nlink: Number(nlink), ino: Number(ino), isNew: isNew === '1',
     change: change as Span['change'], changedIn,
     isSuperseded: changedIn > 0 && changedIn < Number(from), json: line.slice(json) };
@@ -208,6 +211,17 @@ function clipped(spans: readonly Span[], parents: readonly Span[]): Span[] {
     const isSuperseded = run.item.isSuperseded || parent.isSuperseded;
     return { ...run.item, from, to, ending, isSuperseded };
   }));
+}
+
+/**
+ * The span with the last state of a path. That is the last one, unless it only has an earlier line
+ * for the same directory entry again, as when the part after an interim one defers a deletion.
+ * @param spans of one path; at least one
+ */
+export function lastWrittenOf(spans: readonly Span[]): Span {
+  const last = spans.at(-1) as Span;
+  const other = spans.findLastIndex(({ dir, directory }) => dir !== last.dir || directory !== 0);
+  return spans.slice(other + 1).reduceRight((a, b) => (b.order > a.order ? b : a), last);
 }
 
 /** The history of one path. */
@@ -372,9 +386,9 @@ export class History implements AsyncDisposable {
     for (const path of paths) {
       const past = await this.lookup(path);
       const spans = past?.spansWithout(isIgnored) ?? [];
-      const last = spans.at(-1);
-      if (past === null || last === undefined) continue;
+      if (past === null || spans.length === 0) continue;
 
+      const last = lastWrittenOf(spans);
       const crtimeOf = ({ to }: Span): bigint => past.entryAt(to - 1).inode.crtime;
       const stateOf = ({ to }: Span): LastState => {
         const [root, ...entries] = past.entriesAt(to - 1);

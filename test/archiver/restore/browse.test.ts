@@ -4,6 +4,7 @@
 import t from 'tap';
 import type { Access } from '../../../host/archiver/catalogue/access.js';
 import { objectName } from '../../../host/archiver/state/ledger.js';
+import type { Segment } from '../../../host/archiver/state/record.js';
 import { DIR, FILE, SYMLINK, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, file, recordOf, sourceOf, xattr } from './archive.js';
 import { diff, listAt, listDeleted } from './browsing.js';
@@ -41,6 +42,39 @@ t.test('ls --deleted distinguishes deletions, moves and replacements', async (t)
   t.strictSame((await listDeleted(a, 'old/carried')).lines, ['old/carried restorable moved 3000']);
   t.strictSame((await listDeleted(a, 'saved')).lines, []);
   t.strictSame((await listDeleted(a, 'never')).lines, ['missing']);
+});
+
+t.test('the last state of a deleted file can be in an interim part', async (t) => {
+  const a = new Archive(t);
+  const [old, edited, saved, moved] = await a.pack([a.near], 'old', 'edited', 'saved', 'moved');
+  const second = (ino: number, name: string, data: Segment): string =>
+    file(ino, [[1, name]], 2, data.length, [recordOf(2, data)]);
+  a.part([archived(2, [[1, 'edited']], old), archived(3, [[1, 'saved']], old),
+    archived(4, [[1, 'moved']], old)]);
+  a.part([second(2, 'edited', edited), second(5, 'saved', saved), second(4, 'moved', moved)]);
+  // The regular part defers the changes of the directory, so the lines of part 1 hold again.
+  a.part([], { previous: 1 });
+  a.part([deleted(2), deleted(3), second(4, 'new', moved)]);
+
+  const { rows, lines } = await listDeleted(a, '/');
+  t.strictSame(lines, ['edited restorable deleted 4000', 'moved restorable moved 4000',
+    'saved restorable deleted 4000']);
+  t.strictSame(rows.map(({ inode }) => inode.version), [2n, 2n, 2n]);
+
+  await a.restore(['edited', 'moved', 'saved']);
+  t.strictSame(a.files(), { edited: 'edited', moved: 'moved', saved: 'saved' });
+});
+
+t.test('a directory that was moved back has its own last state of a deleted file', async (t) => {
+  const a = new Archive(t);
+  const [own, other] = await a.pack([a.near], 'own', 'other');
+  a.part([line(2, DIR, [[1, 'd']]), archived(3, [[2, 'f']], own)]);
+  a.part([line(2, DIR, [[1, 'aside']]), line(4, DIR, [[1, 'd']]), archived(5, [[4, 'f']], other)]);
+  a.part([deleted(4), deleted(5), line(2, DIR, [[1, 'd']])]);
+  a.part([deleted(3)]);
+
+  await a.restore(['d/f']);
+  t.strictSame(a.files(), { 'd/f': 'own' });
 });
 
 t.test('a rebuild reuses inode numbers, which is no change', async (t) => {

@@ -118,10 +118,38 @@ onEachSample('the spans of a path are its states in the snapshots', async (s) =>
   return s.paths.length;
 });
 
-onEachSample('the last state of a path is that of the last snapshot with it', async (s) => {
+/** The last snapshot with the path; for a file, the last with the latest line of its entry. */
+async function lastStateIn({ snapshots }: Sample, path: readonly Buffer[],
+  lines: readonly string[][]): Promise<number> {
+  let best: { part: number; dir: number | undefined; order: number } | undefined;
+  for (const [part, snapshot] of [...snapshots.entries()].reverse()) {
+    const entry = await snapshot.lookup(path);
+    if (entry === null) continue;
+
+    const dir = path.length === 1 ? 1 : (await snapshot.lookup(path.slice(0, -1)))?.inode.ino;
+    if (entry.inode.mode === DIR || (best !== undefined && best.dir !== dir)) {
+      return best?.part ?? part;
+    }
+
+    const hasName = (inode: InodeLine): boolean =>
+      inode.links.some((link) => link.dir === dir && link.name.equals(entry.name));
+    const order = lines.slice(0, part + 1).flat().findLastIndex((text) => {
+      const inode = inoOfLine(text) === entry.inode.ino ? decoded(text) : null;
+      return inode !== null && hasName(inode) &&
+        textOf({ ...entry, nlink: inode.links.length, inode }) === textOf(entry);
+    });
+    if (best === undefined || order > best.order) best = { part, dir, order };
+  }
+  return best?.part ?? -1;
+}
+
+onEachSample('the last state of a path is the last written one in the snapshots', async (s) => {
+  const lines = await Promise.all(s.history.parts.map(async (listed) =>
+    [...(await s.store.read(listed, () => undefined))?.batches() ?? []].flat()));
+
   for (const path of s.paths) {
     const states = await statesIn(s, path);
-    const last = states.findLastIndex((state) => state !== null);
+    const last = await lastStateIn(s, path, lines);
 
     await using narrow =
       await History.load(s.lineage, memoryScratch, { ...OPTIONS, only: [path] });

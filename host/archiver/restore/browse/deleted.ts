@@ -5,15 +5,15 @@
  *   - with a mount, the volume decides what exists, because the catalogue is minutes behind it
  *   - no symlink in the volume is followed, and no file is opened for reading
  *   - a path that another mount covers counts as existing, and that mount is not accessed
- *   - the rules of `catalogue/access.ts` hold, as of the last part that has the path
+ *   - the rules of `catalogue/access.ts` hold, as of the part that has the listed state
  */
 import { encodePath } from '../../../env/os/path_bytes.js';
 import { joinSorted } from '../../../util/join.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
 import type { Entry, Snapshot } from '../../catalogue/snapshot.js';
-import { PathHistory } from '../../catalogue/history.js';
-import type { History } from '../../catalogue/history.js';
+import { PathHistory, lastWrittenOf } from '../../catalogue/history.js';
+import type { History, Span } from '../../catalogue/history.js';
 import { Directory, unless } from '../directory.js';
 import type { RestoreOptions } from '../restore.js';
 import type { Path } from '../selection.js';
@@ -99,8 +99,9 @@ export class DeletedPaths {
       parent: path.length < 2 ? root : parent, isInMoved: false };
     for await (const node of preorder(top, this.scope.depth, (each) => this.children(each))) {
       if (await this.exists(node)) continue;
-      if (!await this.isVisible(node.history, node.path, path.length)) continue;
-      const found = await this.describe(node);
+      const span = node.newest === null ? lastWrittenOf(node.history.spans) : node.history.last;
+      if (!await this.isVisible(node.history, node.path, path.length, span)) continue;
+      const found = await this.describe(node, span);
       if (found !== null) yield found;
     }
   }
@@ -134,29 +135,33 @@ export class DeletedPaths {
   }
 
   /** @param given how many of the names the user has supplied */
-  private async isVisible(history: PathHistory, path: Path, given: number): Promise<boolean> {
+  private async isVisible(history: PathHistory, path: Path, given: number,
+    { to } = history.last): Promise<boolean> {
     const { access } = this.scope;
     if (access === undefined) return true;
-    const { position } = this.catalogue.parts[history.last.to - 1] as ListedPart;
-    for (const [i, { inode }] of (history.parent?.entriesAt(history.last.to - 1) ?? []).entries()) {
+    const { position } = this.catalogue.parts[to - 1] as ListedPart;
+    for (const [i, { inode }] of (history.parent?.entriesAt(to - 1) ?? []).entries()) {
       const permission = i < given ? 'search' : 'list';
       if (!await access.allows(permission, inode, path.slice(0, i), position)) return false;
     }
     return true;
   }
 
-  private async describe(node: Node): Promise<Found | null> {
-    const { path, history, history: { last: { to, ending } }, newest } = node;
+  /** @param span has the state to list, unless the newest snapshot has the path */
+  private async describe(node: Node, span: Span): Promise<Found | null> {
+    const { path, history, history: { last }, newest } = node;
     const { parts } = this.catalogue;
+    const { to } = span;
+    const { ending } = span.ino === last.ino ? last : span;
     const entry = newest ?? history.entryAt(to - 1);
     const dir = history.parent?.entryAt(to - 1).inode.ino ?? ROOT_INO;
     const how = newest === null ? ending : await this.endingInVolume(newest, dir);
     if (how === 'carried' && node.isInMoved) return null;
     const isMoved = node.isInMoved = how === 'moved' || how === 'carried';
     const part = newest === null ? parts[to - 1] as ListedPart : this.snapshot.chain.head;
-    const noticedMs = newest === null ? this.catalogue.endMs(to) : null;
-    return { path, entry: { dir, ...entry }, part,
-      removal: { isMoved, lastSeenMs: part.timeMs, noticedMs } };
+    const lastSeenMs = (newest === null ? parts[last.to - 1] as ListedPart : part).timeMs;
+    const noticedMs = newest === null ? this.catalogue.endMs(last.to) : null;
+    return { path, entry: { dir, ...entry }, part, removal: { isMoved, lastSeenMs, noticedMs } };
   }
 
   private async endingInVolume({ name, inode, nlink }: Entry, dir: number):
