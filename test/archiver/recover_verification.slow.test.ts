@@ -13,7 +13,9 @@ import type { InodeLine } from '../../host/archiver/catalogue/line.js';
 import { recordsOf } from '../../host/archiver/catalogue/records.js';
 import { addReferences, zeroCounts } from '../../host/archiver/recovery/census.js';
 import { decodeSample } from '../../host/archiver/recovery/checks.js';
+import { compareTree } from '../../host/archiver/recovery/compare_tree.js';
 import { withOpen } from '../../host/archiver/volume/inode_batch.js';
+import { QUARANTINE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { archive, command, rebuildIn } from './restore/site.js';
 import { ONE, Scene, bytesOf } from './scene.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
@@ -21,7 +23,8 @@ import { hostOf } from './sim_host.js';
 import type { SimVolume } from './sim_volume.js';
 
 const POLICY = 'targets: {near: {folder: /n}}\nafter: 0s\n'
-  + 'rules: [{match: "**/*.late", after: 1d, copies: [near]}, {copies: [near]}]\n';
+  + 'rules: [{match: "**/*.late", after: 1d, copies: [near]},\n'
+  + '  {match: "**/*.tmp", copies: []}, {copies: [near]}]\n';
 const RECORD = /^scoutfs\.hide\.arc\.\d+$/;
 const REFERENCE = /\.totl\./;
 
@@ -146,6 +149,9 @@ const BY_FIELD_OR_COUNT: Case[] = [
   ['an owner', field('dir/a', { uid: 7 }), differs('dir/a', 'uid')],
   ['a group', field('dir', { gid: 7 }), differs('dir', 'gid')],
   ['a size', field('dir/a', { size: 4999 }), differs('dir/a', 'size')],
+  ['an rdev', field('dir/a', { rdev: 259n }), differs('dir/a', 'rdev')],
+  ['a project ID', field('dir', { projectId: 7n }), differs('dir', 'project')],
+  ['an atime', field('symlink', { atimeNs: 1n }), differs('symlink', 'atime')],
   ['a ctime', field('dir/a', { ctimeNs: 1n }), differs('dir/a', 'ctime')],
   ['a crtime', field('dir/a', { crtimeNs: 1n }), differs('dir/a', 'crtime')],
   ["a directory's mtime", field('dir', { mtimeNs: 1n }), differs('dir', 'mtime')],
@@ -238,6 +244,59 @@ void t.test('the losses that a killed rebuild has not reported', async (t) => {
     'loss: dir/new.late: its latest contents had no copy',
     'loss: older.late: its latest contents had no copy',
   ]);
+});
+
+void t.test('a file whose rule makes no copies explains no added name', async (t) => {
+  const rig = await rebuiltScene((s) => s.write('scratch.tmp'));
+  t.strictSame(problemsOf(await reportOf(rig, asRebuilt(rig))), []);
+
+  const report = await reportOf(rig, asRebuilt(rig), (mount) => mount.create('extra'));
+  t.match(problemsOf(report).join('\n'), /^failure: .* 1 name that the catalogue lacks/);
+});
+
+void t.test('a name in the quarantine is not rebuilt, and is no discrepancy', async (t) => {
+  const rig = await rebuiltScene(async (s) => {
+    s.mount.mkdir(QUARANTINE_DIR);
+    s.mount.link('dir/b', `${QUARANTINE_DIR}/b`);
+  });
+
+  t.equal(rig.rebuilt.find('dir/b').links.length, 1);
+  t.strictSame(problemsOf(await reportOf(rig, asRebuilt(rig))), []);
+});
+
+void t.test('the names beyond the listed part of a directory are looked up', async (t) => {
+  const rig = await rebuiltScene();
+  const lookUps = {
+    'by path': (): undefined => undefined,
+    'by inode number': (mount: SimMount, dirIno: bigint, name: Buffer): bigint | null =>
+      mount.get(dirIno)?.entries.get(name.toString('latin1'))?.ino ?? null,
+  };
+
+  for (const [route, lookUp] of Object.entries(lookUps)) {
+    const differencesOf = async (change?: Case[1]): Promise<string[]> => {
+      rig.rebuilt.cluster.commitAll();
+      const mount = rig.rebuilt.cluster.clone().mount();
+      change?.(mount);
+      const volume = Object.assign(mount.volume(),
+        { lookUp: async (dirIno: bigint, name: Buffer) => lookUp(mount, dirIno, name) });
+
+      return await command(rig.s, {}, async (recovery) => {
+        await using snapshot = await recovery.load();
+        const paths: string[] = [];
+        for await (const { path } of compareTree(volume, snapshot, { listedMax: 1 })) {
+          paths.push(path);
+        }
+        return paths;
+      });
+    };
+
+    t.strictSame(await differencesOf(), [], route);
+    t.strictSame(await differencesOf((mount) => {
+      mount.unlink('dir/link');
+      mount.unlink('symlink');
+      nodeOf(mount, 'dir/b').mtimeNs = 1n;
+    }), ['dir/b', 'dir/link', 'symlink'], route);
+  }
 });
 
 void t.test('one archived file among many other inodes is decoded', async (t) => {

@@ -41,6 +41,10 @@ export interface SimNode {
   dataSeq: bigint;
   dataVersion: bigint;
   retention: boolean;
+  /** No call changes these three; a test can. */
+  rdev?: bigint;
+  atimeNs?: bigint;
+  projectId?: bigint;
   target: Buffer;
   links: { dirIno: bigint; name: string }[];
   entries: Map<string, { ino: bigint; position: bigint }>;

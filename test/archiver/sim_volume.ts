@@ -36,9 +36,9 @@ export function posixOf(node: SimNode): PosixStat {
   const type = isFile(node) ? 'file' : (mode & S_IFMT) === S_IFDIR ? 'directory'
     : (mode & S_IFMT) === S_IFLNK ? 'symlink' : 'other';
   return {
-    type, mode, uid, gid, size, mtimeNs, ctimeNs, rdev: 0n,
+    type, mode, uid, gid, size, mtimeNs, ctimeNs, rdev: node.rdev ?? 0n,
     // The model has no atime. A recovery keeps crtime, except that of a symlink.
-    atimeNs: type === 'symlink' ? 0n : node.crtimeNs,
+    atimeNs: node.atimeNs ?? (type === 'symlink' ? 0n : node.crtimeNs),
     nlink: type === 'directory' ? 2 : node.links.length,
   };
 }
@@ -47,7 +47,7 @@ export function statOf(node: SimNode): InodeStat {
   return {
     metaSeq: node.metaSeq, dataSeq: node.dataSeq, dataVersion: node.dataVersion, size: node.size,
     onlineBlocks: countBlocks(node, 'online'), offlineBlocks: countBlocks(node, 'offline'),
-    crtimeNs: node.crtimeNs, retention: node.retention, projectId: 0n,
+    crtimeNs: node.crtimeNs, retention: node.retention, projectId: node.projectId ?? 0n,
   };
 }
 

@@ -55,6 +55,8 @@ export interface CompareOptions {
   mayBeAhead?: boolean;
   /** Only a rebuild gives every stray its place in lost+found. */
   hasStrays?: boolean;
+  /** In place of `LISTED_MAX`. */
+  listedMax?: number;
   /** Gets each name, in the order of the walk. */
   onCompared?(name: ComparedName): void;
   /** Gets each inode that is found. It can run more than once for a name. */
@@ -70,13 +72,14 @@ interface Listing {
 }
 
 /** @returns null if the inode is no directory */
-async function listingOf(volume: Volume, ino: bigint | null): Promise<Listing | null> {
+async function listingOf(volume: Volume, ino: bigint | null, listedMax: number):
+Promise<Listing | null> {
   await using directory = ino === null ? null : await volume.open(ino);
   if (directory?.posix.type !== 'directory') return null;
 
   const inos = new Map<string, bigint>();
   for await (const entry of directory.entries()) {
-    if (inos.size === LISTED_MAX) return { ino: directory.ino, inos, isComplete: false };
+    if (inos.size === listedMax) return { ino: directory.ino, inos, isComplete: false };
     inos.set(entry.name.toString('latin1'), entry.ino);
   }
   return { ino: directory.ino, inos, isComplete: true };
@@ -96,9 +99,9 @@ Promise<bigint | null> {
 }
 
 /** Each name of the catalogue, with the volume's directory at the path of its parent. */
-async function* namesWithParents(volume: Volume, snapshot: Snapshot, root: InodeLine):
-AsyncGenerator<{ item: Item; parent: Listing | null }, void, undefined> {
-  const open = [await listingOf(volume, ROOT_INO)];
+async function* namesWithParents(volume: Volume, snapshot: Snapshot, root: InodeLine,
+  listedMax = LISTED_MAX): AsyncGenerator<{ item: Item; parent: Listing | null }, void, undefined> {
+  const open = [await listingOf(volume, ROOT_INO, listedMax)];
 
   for await (const { kind, item } of allSteps(snapshot, root)) {
     if (kind === 'leave') {
@@ -108,7 +111,9 @@ AsyncGenerator<{ item: Item; parent: Listing | null }, void, undefined> {
 
     const parent = open.at(-1) ?? null;
     yield { item, parent };
-    if (kind === 'enter') open.push(await listingOf(volume, await lookUp(volume, parent, item)));
+    if (kind !== 'enter') continue;
+
+    open.push(await listingOf(volume, await lookUp(volume, parent, item), listedMax));
   }
 }
 
@@ -152,8 +157,8 @@ AsyncGenerator<TreeDifference, void, undefined> {
   if (snapshot.root === null) return;
 
   const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
-  const names = mapAhead(namesWithParents(volume, snapshot, snapshot.root), batch.parallel,
-    ({ item, parent }) => compareName(batch, item, parent, o));
+  const names = mapAhead(namesWithParents(volume, snapshot, snapshot.root, o.listedMax),
+    batch.parallel, ({ item, parent }) => compareName(batch, item, parent, o));
 
   let missingDir: string | null = null;
   for await (const name of names) {

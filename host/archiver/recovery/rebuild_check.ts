@@ -190,7 +190,8 @@ export class RebuildCheck {
     if (own === undefined) return ['names'];
 
     const isNew = ino > this.lastIno;
-    const hasLinks = isNew ? own.links.length === nlink
+    // A rebuild omits the names in the manager's state, and `compare` has checked all others.
+    const hasLinks = isNew ? own.links.length <= nlink
       : isDeepStrictEqual(linkTexts(own), linkTexts(line));
     const fields = [...differingFields(own, line, isNew), ...hasLinks ? [] : ['names']];
 
