@@ -3,7 +3,7 @@
  */
 import { join, resolve } from 'node:path';
 import type { ScheduledRun } from '../admin/dump_schedule.js';
-import { DumpSchedule, periodSecOf } from '../admin/dump_schedule.js';
+import { DumpSchedule, WorkTimer, periodSecOf } from '../admin/dump_schedule.js';
 import { recordRun } from '../admin/health_records.js';
 import { rateLimited } from '../admin/pacing.js';
 import { NOT_UPLOADED_STATUS } from '../admin/setup/wanted_units.js';
@@ -33,7 +33,6 @@ import { toolProgress } from './progress.js';
 import { forReading, forReadingAlone, withDevice } from '../tools/with_devices.js';
 
 const CORRUPT_STATUS = 1;
-export const FAILED_STATUS = 2;
 
 export interface DumpRequest extends Pick<DumpOptions, 'anonymous' | 'skipsCheck' | 'isCrashed'> {
   metaPath: string;
@@ -47,8 +46,8 @@ export interface DumpRequest extends Pick<DumpOptions, 'anonymous' | 'skipsCheck
   /** Replaces a file that is not a dump. */
   force?: boolean;
   isQuiet?: boolean;
-  /** Runs when the dump is complete, before its upload. */
-  onSaved?(): void;
+  /** Follows the check and the dump, but not the upload. */
+  onProgress?(): void;
 }
 
 export interface SavedDump {
@@ -174,7 +173,10 @@ export async function dumpMetadata(io: CommandIo, request: DumpRequest): Promise
   const progress = toolProgress(io, request.isQuiet);
   const opts: DumpOptions = {
     program: `scoutfs ${packageVersion()}`, random: io.env.random, anonymous, skipsCheck, isCrashed,
-    onProgress: (step, done, total) => { progress.update(step, done, total); },
+    onProgress: (step, done, total) => {
+      progress.update(step, done, total);
+      request.onProgress?.();
+    },
   };
 
   const wanted = isOnline ? forReading(metaPath) : forReadingAlone(metaPath);
@@ -185,7 +187,6 @@ export async function dumpMetadata(io: CommandIo, request: DumpRequest): Promise
     ).finally(() => { progress.stop(); });
     const saved = keep === null ? await saveAs(request, io, meta, dump)
       : await saveIn(request, io, meta, keep, dump);
-    request.onSaved?.();
     return finish(request, io, meta, saved);
   });
 }
@@ -196,28 +197,23 @@ export function dumpIfDue(io: CommandIo, request: DumpRequest): Promise<SavedDum
 
   return withDevice(io.env, forReading(request.metaPath), async (meta) => {
     const schedule = new DumpSchedule(await fsidOf(meta));
-    const last = schedule.postponingRun(clock.now().sec);
+    const startSec = clock.now().sec;
+    const last = schedule.postponingRun(startSec, resolve(request.path));
     if (last !== null) {
       // A mount forgets the period when it restarts.
       await recordDumpPeriod(meta, periodSecOf(last));
       return last;
     }
 
-    const startMs = clock.monotonicMs();
-    const elapsed = (): Omit<ScheduledRun, 'status'> =>
-      ({ endSec: clock.now().sec, durationSec: Math.ceil((clock.monotonicMs() - startMs) / 1000) });
-    let times: ReturnType<typeof elapsed> | undefined;
-    let status = FAILED_STATUS;
+    const timer = new WorkTimer(clock);
+    const saved =
+      await dumpMetadata(io, { ...request, onProgress: () => { timer.noteProgress(); } });
 
-    try {
-      const saved = await dumpMetadata(io, { ...request, onSaved: () => { times = elapsed(); } });
-      ({ status } = saved);
-      return saved;
-    } finally {
-      const run = { ...times ?? elapsed(), status };
-      schedule.record(io, run);
-      await recordDumpPeriod(meta, periodSecOf(run));
-    }
+    const run = { startSec, endSec: clock.now().sec, workSec: Math.floor(timer.workMs / 1000),
+      status: saved.status, path: resolve(saved.path) };
+    schedule.record(io, run);
+    await recordDumpPeriod(meta, periodSecOf(run));
+    return saved;
   });
 }
 

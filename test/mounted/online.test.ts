@@ -185,10 +185,22 @@ void t.test('the lifecycle of a hold', { skip }, async (t) => {
     const schedule = new DumpSchedule(a.show('fsid').trim().replace(/^0+/, ''));
     t.teardown(() => { schedule.makeDue(); });
     const scheduled = [...dumpArgs, '--if-due', '--json'];
-    t.match(JSON.parse(await a.must(...scheduled)), { file: /\.dump$/ });
-    t.match(schedule.lastRun(), { status: 0 });
+    const missingDir = join(dir, 'missing');
+    t.match(await a.scoutfs(...scheduled.map((arg) => (arg === dir ? missingDir : arg))),
+      { status: 2 });
+    t.equal(schedule.lastRun(), null, 'a failed dump postpones nothing');
 
-    const last = { endSec: Math.floor(Date.now() / 1000) - 5, durationSec: 600, status: 3 };
+    // The unit adds the option to those of the administrator, which need not have --keep.
+    const single = join(dir, 'single');
+    t.match(await a.scoutfs(...scheduled.filter((arg) => !arg.startsWith('--keep'))
+      .map((arg) => (arg === dir ? single : arg))), { status: 0 });
+    fs.rmSync(single, { force: true });
+
+    const { file } = JSON.parse(await a.must(...scheduled)) as { file: string };
+    t.match(schedule.lastRun(), { status: 0, path: file });
+
+    const endSec = Math.floor(Date.now() / 1000) - 5;
+    const last = { startSec: endSec - 600, endSec, workSec: 600, status: 3, path: file };
     schedule.record({ err: (line) => t.fail(line) }, last);
     const before = fs.readdirSync(dir);
     t.match(await a.scoutfs(...scheduled), { status: 3, out: /"skipped":\s*true/ });

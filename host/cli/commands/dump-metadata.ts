@@ -12,10 +12,11 @@ import { dueSecOf } from '../../admin/dump_schedule.js';
 import { timeText } from '../../env/clock.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { FAILED_STATUS, dumpIfDue, dumpMetadata } from '../metadata_dump.js';
+import { dumpIfDue, dumpMetadata } from '../metadata_dump.js';
 import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
 
+const FAILED_STATUS = 2;
 const KEEP_MAX = 100_000;
 
 /** The number of dumps to keep in the directory FILE; null for a single file. */
@@ -46,9 +47,7 @@ function checkUsage(args: Args, io: CommandIo): void {
   if (args.flag('no-check') && args.flag('anonymous')) {
     throw new UsageError('--no-check cannot be used with --anonymous');
   }
-  if (args.flag('if-due') && !(args.flag('online') && args.value('keep') !== undefined)) {
-    throw new UsageError('--if-due needs --online and --keep');
-  }
+  if (args.flag('if-due') && !args.flag('online')) throw new UsageError('--if-due needs --online');
   if (args.flag('upload')) checkUpload(args);
 }
 
@@ -61,7 +60,7 @@ function reportSkipped(args: Args, io: CommandIo, last: ScheduledRun): number {
   if (last.status !== 0) {
     io.err(`${metaDevice}: the last scheduled dump had exit status ${last.status}, and ${text}`);
   } else if (!args.flag('quiet')) {
-    io.out(`The last scheduled dump of ${metaDevice} took ${last.durationSec} s, so ${text}.`);
+    io.out(`The last scheduled dump of ${metaDevice} took ${last.workSec} s, so ${text}.`);
   }
   io.result({ metaDevice, skipped: true, due_sec: dueSec });
   return last.status;
@@ -103,7 +102,7 @@ export const dumpMetadataCommand: CommandSpec = {
     RATE_OPTION,
     { long: 'keep', value: 'N', description: 'FILE is a directory: add a dump to it, and remove ' +
       "all but the volume's latest N good dumps, and more if space runs out" },
-    { long: 'if-due', description: 'With --online and --keep, skip the dump if hourly runs would ' +
+    { long: 'if-due', description: 'With --online, skip the dump if hourly runs would ' +
       'otherwise take more than a tenth of the time' },
     { long: 'upload', description: 'With --online, also copy the dump to the targets of the ' +
       "volume's archive, encrypted like them" },
