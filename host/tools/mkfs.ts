@@ -349,9 +349,11 @@ Promise<SuperBlock> {
   await retireVolume(meta, data, env.checkUnused);
   await writeMetaBlocks(meta, plan);
   const sb = planSuper(plan);
-  await writeSuper(data, newBlock('small'), sb);
   const empty = { ...sb, flags: FLAG_IS_META_BDEV };
   const metaSuper = await env.fill?.(empty) ?? empty;
+
+  // With this super block, `repair` would make a volume of half written trees.
+  await writeSuper(data, newBlock('small'), sb);
   // Its flush makes the earlier blocks durable as well.
   await writeSuper(meta, newBlock('small'), metaSuper);
   return metaSuper;

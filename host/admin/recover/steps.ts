@@ -195,7 +195,8 @@ function beginJournal(run: Run, found: Survey): void {
 async function prepareVolume(run: Run, found: Survey): Promise<void> {
   await stopServices(run);
   await checkUnchanged(run, [found.meta, found.data]);
-  if (!found.isResumed) beginJournal(run, found);
+  if (found.isResumed) run.saveJournal();
+  else beginJournal(run, found);
 
   await createVolume(run, found.dump, found.archive);
   found.archive.plan?.close();

@@ -143,11 +143,17 @@ export class Holdings {
     return worst;
   }
 
-  /** Whether each segment in a container is `reachable`. It also calls `onTwins`. */
+  /** Whether each segment in a container is `reachable`. */
   async isWhole(id: bigint): Promise<boolean> {
     const c = await this.container(id);
     return (c.purged?.size ?? 0) === 0 &&
       c.copies.some((copy) => copy.gaps.length === 0 && this.ofCopy(c, copy, 0) === REACHABLE);
+  }
+
+  /** Whether a container has a `reachable` copy, whatever its gaps. It also calls `onTwins`. */
+  async hasCopy(id: bigint): Promise<boolean> {
+    const c = await this.container(id);
+    return c.copies.some((copy) => this.ofCopy(c, copy, 0) === REACHABLE);
   }
 
   /** The time of the record's purge mark; null if it has none. */

@@ -274,12 +274,18 @@ class Generator {
     }
   }
 
+  /** Written offline, it has its setgid bit and default ACL before the mount adds entries. */
+  private parentOfResidue(parent: number, name: string, more: Partial<InodeLine> = {}): number {
+    const xattrs = [xattr('system.posix_acl_default', aclOf(0o550, 1000))];
+    return this.add('plain', DIR | 0o2000, [[parent, name]], { ...more, xattrs }).ino;
+  }
+
   /** @returns what happens in the last part */
   private addLosses(): () => void {
     const hourAgo = BigInt(Date.now() - 3_600_000) * 1_000_000n;
     const past = { crtime: hourAgo, ctime: hourAgo, uid: 1000 };
     const top = this.add('plain', DIR, [[1, 'losses']], past).ino;
-    const dir = (name: string): number => this.add('plain', DIR, [[top, name]], past).ino;
+    const dir = (name: string): number => this.parentOfResidue(top, name, past);
     const file = (fate: Fate, parent: number, name: string, more: Partial<InodeLine>): InodeLine =>
       this.add(fate, FILE, [[parent, name]], { ...past, ...more });
     const at = (seconds: bigint): ReturnType<Generator['small']> =>
@@ -330,7 +336,8 @@ class Generator {
       this.add(fate, FILE, links, this.small());
 
     const lostAndFound = this.random(2) === 0 ? file('renumbered', [1, 'lost+found']) : null;
-    file('plain', [dir('plain', 1, lostAndFound ? 'lost+found.1' : 'lost+found').ino, 'earlier']);
+    const earlier = this.parentOfResidue(1, lostAndFound ? 'lost+found.1' : 'lost+found');
+    file('plain', [earlier, 'earlier']);
 
     const top = dir('plain', 1, 'strays').ino;
     const sibling = file('plain', [top, 'sibling']);
@@ -355,7 +362,7 @@ class Generator {
 
   /** The mount changes or refuses something of each. A directory keeps its number all the same. */
   private addOddLines(): void {
-    const top = this.add('plain', DIR, [[1, 'odd']]).ino;
+    const top = this.parentOfResidue(1, 'odd');
     const odd = (mode: number, more: Partial<InodeLine>): InodeLine =>
       this.add(mode === DIR ? 'plain' : 'renumbered', mode, [[top, this.name()]], more);
     const target = Buffer.from('target');

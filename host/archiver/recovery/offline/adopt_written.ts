@@ -2,17 +2,26 @@
  * The step of `rebuild` for the inodes that were written offline: it does what their creation on
  * the mount would have done besides creating them.
  *
- * Invariant: it reads no written inode, and can be repeated.
+ * Invariants
+ *   - it can be repeated
+ *   - it reads the written inodes only if some referenced container has no reachable copy
  */
+import { mapAhead } from '../../../util/async.js';
 import type { Holdings } from '../../restore/holdings.js';
 import { PinOwners } from '../../restore/recovered_pins.js';
 import type { Report } from '../../restore/report.js';
-import { ALL_SHARES, Cursor, endOf } from '../../state/cursor.js';
+import { placeOf } from '../../restore/report.js';
+import { splitPath } from '../../restore/tree.js';
+import { ALL_SHARES, Cursor, START, endOf } from '../../state/cursor.js';
 import { pinName } from '../../state/file_pins.js';
 import { STATE } from '../../state/keys.js';
 import { referencedContainers } from '../../state/members.js';
+import type { FileRecord } from '../../state/record.js';
+import { readRecords, recordFor } from '../../state/record.js';
 import type { State } from '../../state/state.js';
-import type { Volume } from '../../volume/volume.js';
+import { DEFAULT_TUNING } from '../../tuning.js';
+import { InodeBatch } from '../../volume/inode_batch.js';
+import type { Inode, Volume } from '../../volume/volume.js';
 import type { Residue } from './residue.js';
 
 /** The first rescan visits the written files instead, so that new files do not wait for them. */
@@ -26,16 +35,42 @@ interface Rebuilding {
   report: Report;
 }
 
+async function currentRecordOf(file: Inode): Promise<FileRecord | null> {
+  return file.posix.type === 'file' ? recordFor(await readRecords(file), await file.stat()) : null;
+}
+
+/** The plan has seen their copies, but it can be days old. */
+async function reportUnreachable({ volume, holdings, report }: Rebuilding, seq: number):
+Promise<void> {
+  const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
+  const files = mapAhead(volume.inodes(START, BigInt(seq)), batch.parallel,
+    async ({ ino }) => ({ ino, record: await batch.use(ino, currentRecordOf) }));
+
+  for await (const { ino, record } of files) {
+    if (record === null) continue;
+    const { reach, reason } = await holdings.availability(record);
+    if (reach === 'reachable') continue;
+
+    for (const path of await volume.paths(ino)) report.noData(placeOf(splitPath(path)), reason);
+  }
+}
+
 /** Call it when the volume has its ledgers. */
-export async function adoptWritten({ volume, state, holdings, report: { counts } }: Rebuilding,
-  { written, pinOwners, seq }: Residue): Promise<void> {
+export async function adoptWritten(rebuilding: Rebuilding, { written, pinOwners, seq }: Residue):
+Promise<void> {
+  const { volume, state, holdings, report: { counts } } = rebuilding;
   await state.set(STATE.firstSeq, { seq: BigInt(seq) });
   for (const name of SKIPPING_CURSORS) {
     await new Cursor(volume, state, name).store(ALL_SHARES.map(() => endOf(BigInt(seq))));
   }
 
   await new PinOwners(volume).note(pinOwners.map(pinName));
-  for await (const id of referencedContainers(volume)) await holdings.isWhole(id);
+
+  let lacksCopy = false;
+  for await (const id of referencedContainers(volume)) {
+    if (!await holdings.hasCopy(id)) lacksCopy = true;
+  }
+  if (lacksCopy) await reportUnreachable(rebuilding, seq);
 
   for (const key of ['files', 'directories', 'other', 'hard_links', 'released'] as const) {
     counts[key] += written[key];

@@ -18,6 +18,7 @@ import {
   Xattr,
 } from '../../../core/format.js';
 import { toU64 } from '../../../core/u64.js';
+import { rdevFromUser } from '../../../fs/inode.js';
 import type { InodeTime } from '../../../fs/inode_item.js';
 import { InodeRec, S_IFDIR, encodeInode } from '../../../fs/inode_item.js';
 import { KEY_BYTES, makeKey, newKey } from '../../../tools/check/keys.js';
@@ -56,13 +57,6 @@ export function setProject(inode: InodeRec, project: bigint): void {
 function timeOf(ns: bigint): InodeTime {
   const { sec, nsec } = timestampOf(ns);
   return { sec: Number(sec), nsec };
-}
-
-/** A line has the device number as stat(2) shows it, and an item has the kernel's own form. */
-function kernelRdev(rdev: number): number {
-  const major = (rdev >>> 8) & 0xfff;
-  const minor = (rdev & 0xff) | ((rdev >>> 12) & 0xfff00);
-  return ((major << 20) | minor) >>> 0;
 }
 
 /** In blocks, ascending. */
@@ -179,7 +173,7 @@ export class Encoder {
     inode.uid = line.uid;
     inode.gid = line.gid;
     inode.mode = line.mode;
-    inode.rdev = kernelRdev(Number(line.rdev));
+    inode.rdev = rdevFromUser(Number(line.rdev));
     inode.flags = line.retention ? INO_FLAG_RETENTION : 0;
     inode.setAtime(timeOf(line.atime));
     inode.setMtime(timeOf(line.mtime));
