@@ -154,7 +154,7 @@ export function differences(offline: readonly StoredItem[], mounted: readonly St
 
 /** The lines about the files. The verification that follows them takes random samples. */
 export function reportLines(report: string): string[] {
-  const lines = report.split('\n');
+  const lines = report.split('\n').filter((line) => !line.startsWith('note: Route: '));
   const end = lines.findIndex((line) => line.includes('Compared '));
   return lines.slice(0, end).map((line) => line.replace(/quarantine\/\d+|begun at .*/, ''));
 }
