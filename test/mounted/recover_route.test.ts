@@ -39,3 +39,14 @@ t.test('the catalogue is preferred only to an older dump', { skip }, async (t) =
     inode_numbers | diff numbers -
     same_files`);
 });
+
+t.test("a dump from before the first catalogue part gets the root's attributes", { skip }, async (t) => {
+  passes(t, String.raw`
+    exits 3 scoutfs setup $OLD $TARGETS $DIR; dump
+    chown 7:8 $DIR; chmod 750 $DIR; setfattr -n user.colour -v blue $DIR
+    early_files; archive; lose_host
+
+    recover 3 $DUMP $KIT $NEW $DIR
+    [ "$(stat -c '%a %u:%g' $DIR)" = '750 7:8' ]
+    [ $(getfattr --only-values -n user.colour $DIR) = blue ]`);
+});

@@ -86,6 +86,9 @@ class RollForward {
 
   async run(): Promise<void> {
     const { difference, report, tree: { recovery, root, holdings, pins } } = this;
+    // Later, the directories that are created here would look like a user's change of the root.
+    const topInode = await difference.rootInode();
+
     if (!difference.isLate) {
       await this.renameAll();
       if (!recovery.doubts.has('gaps')) await this.prune(root, ROOT_INO, null);
@@ -93,7 +96,6 @@ class RollForward {
     }
     await this.reportConflicts();
 
-    const topInode = await difference.rootInode();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: true, isReplica: true,
       refusals: this.tree.refusals, ...topInode && { topInode },
