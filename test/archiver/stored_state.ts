@@ -31,6 +31,7 @@ export const RELEASED: readonly (readonly [name: string, value: object])[] = [
   ['arc.id', { id: 'ab', created: 1 }],
   ['arc.policy', { text: '' }],
   ['arc.policy', { text: '', hold: { keepMs: null, since: 1, elapsedMs: 0 }, revision: 2 }],
+  ['arc.first_seq', { seq: '4294967296' }],
   ['arc.sources', { files: [['0123456789ab', '89abcdef']] }],
   ['arc.changing.0123456789abcdef', { serial: 3 }],
   ['arc.directories', { markers: [['/backup/near', 1]] }],

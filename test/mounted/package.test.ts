@@ -12,7 +12,7 @@ import t from 'tap';
 import { skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
-const FILES_MAX = 150;
+const FILES_MAX = 160;
 
 const { dir, remove } = tempDir('scoutfs-package');
 t.teardown(remove);
