@@ -9,7 +9,8 @@ import { skipUnlessNightly } from '../lib/mounted.js';
 import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const skip = skipWithoutRecoverHost();
-const nightly = { skip: skipUnlessNightly() || skip };
+// tap writes to the options of a case that TAP_GREP skips, so cases cannot share them.
+const nightly = (): { skip: false | string } => ({ skip: skipUnlessNightly() || skip });
 
 const HELPERS = String.raw`
 # Arguments: a device name, and the image that it refers to from now on.
@@ -19,10 +20,12 @@ attach_unknown() { echo precious >unknown; truncate -s 64G unknown; attach $1 un
 
 # Arguments: a device name, a size, and those of recover. The name gets a blank device on which
 # writes beyond that size fail, so the recovery stops while it writes the volume.
+# Its last two blocks are writable too, because a repair first saves its losses there.
 interrupt() {
   local name=$1 size=$2; shift 2
-  mkdir /thin; mount -t tmpfs -o size=$size none /thin
-  head -c $size /dev/zero >/thin/image; truncate -s 64G /thin/image; attach $name /thin/image
+  mkdir /thin; mount -t tmpfs none /thin
+  head -c $size /dev/zero >/thin/image; fallocate -o $((64 * 2**30 - 8192)) -l 8K /thin/image
+  mount -o remount,size=$(du -B1 /thin/image | cut -f1) /thin; attach $name /thin/image
 
   recover 1 "$@"; says 'step [12]: .*run recover again'
   mount -o remount,size=1G /thin
@@ -54,7 +57,7 @@ t.test('both devices are lost, and then the data device changes', { skip }, asyn
     same_files`);
 });
 
-t.test('the returning data device comes from an earlier recovery', nightly, async (t) => {
+t.test('the returning data device comes from an earlier recovery', nightly(), async (t) => {
   passes(t, String.raw`${HELPERS}
     create; dump; lose_host
     recover 3 $KIT $NEW $DIR; lose_host; blank meta
@@ -65,7 +68,7 @@ t.test('the returning data device comes from an earlier recovery', nightly, asyn
     refuses 'data is not the device' $KIT $OLD $DIR`);
 });
 
-t.test('the metadata device is lost, and then it returns', nightly, async (t) => {
+t.test('the metadata device is lost, and then it returns', nightly(), async (t) => {
   passes(t, String.raw`${HELPERS}
     create; dump; echo uncopied >$DIR/uncopied; manifest >/scratch/manifest; scoutfs umount $DIR
     interrupt meta 192K $KIT $DIR
@@ -79,7 +82,7 @@ t.test('the metadata device is lost, and then it returns', nightly, async (t) =>
     manifest | diff /scratch/manifest -`);
 });
 
-t.test('the data device is lost, and it returns after the repair', nightly, async (t) => {
+t.test('the data device is lost, and it returns after the repair', nightly(), async (t) => {
   passes(t, String.raw`${HELPERS}
     create; manifest >/scratch/manifest; echo uncopied >$DIR/uncopied; scoutfs umount $DIR
     interrupt data 4K $KIT $DIR
@@ -95,7 +98,7 @@ t.test('the data device is lost, and it returns after the repair', nightly, asyn
     same_files`);
 });
 
-t.test('a new start needs no --force for devices that were only claimed', nightly, async (t) => {
+t.test('a new start needs no --force for devices that were only claimed', nightly(), async (t) => {
   passes(t, String.raw`${HELPERS}
     create; manifest >/scratch/manifest; lose_host
     interrupt newmeta 4K $KIT $NEW $DIR
