@@ -19,7 +19,7 @@ interface FakePart {
 
 const COMPLETE = {
   plan: { incompleteCount: 0 }, head: { id: '0' }, unreachable: [], empty: [], problems: [],
-  hasOtherAgentsFiles: false, isPolicyInForce: true, unrecordedRules: null,
+  hasOtherAgentsFiles: false, isPolicyInForce: true, unrecordedRules: null, scratchProblem: null,
   volumeFormat: { version: 2, hasSyncLog: true },
 };
 
@@ -45,6 +45,7 @@ t.test('each doubt about the archive keeps the dump', async (t) => {
     [{ empty: ['far'] }, 'target'],
     [{ problems: ['no key'] }, 'target'],
     [{ plan: null }, 'gaps'],
+    [{ plan: null, scratchProblem: 'set TMPDIR' }, 'set TMPDIR'],
     [{ plan: { incompleteCount: 1 } }, 'lacks xattrs'],
     [{ hasOtherAgentsFiles: true }, 'another archive agent'],
     [{ isPolicyInForce: false }, 'policy'],

@@ -50,3 +50,22 @@ t.test("a dump from before the first catalogue part gets the root's attributes",
     [ "$(stat -c '%a %u:%g' $DIR)" = '750 7:8' ]
     [ $(getfattr --only-values -n user.colour $DIR) = blue ]`);
 });
+
+t.test('only the offline route needs the scratch space of its plan', { skip }, async (t) => {
+  passes(t, String.raw`${HELPERS}
+    # These lines take about 635 KiB in the plan, and 540 KiB while a snapshot is sorted.
+    create; touch $DIR/pad{1..20}
+    setfattr -n user.pad -v $(printf 'p%.0s' $(seq 20000)) $DIR/pad*; archive
+    rm $DIR/pad*; archive; dump; lose_host; age_dumps
+    mkdir /small; mount -t tmpfs -o size=600K none /small; export TMPDIR=/small
+    need='needs about [0-9.]+ KiB of temporary files, but /small has 600.* free'
+
+    recover 1 -n --no-dump $KIT $NEW $DIR; says "$need"
+    recover 0 -n $KIT $NEW $DIR; says "Route: from the dump, because .*$need"
+    recover 0 -n $DUMP $KIT $NEW $DIR; says 'because --dump names it'
+    recover 0 -n $KIT --meta /dev/newmeta --data /dev/data $DIR; says 'metadata device is lost'
+    recover 0 -n $KIT --meta /dev/meta --data /dev/newdata $DIR; says 'data device is lost'
+
+    rm /backup/near/d/*
+    recover 1 -n $KIT $NEW $DIR; says "$need"`);
+});

@@ -21,11 +21,12 @@ const FILE_MS = { offline: 0.15, mounted: 0.59, dump: 0.69 };
 /** @returns why the recovery loads the dump; null if it writes the catalogue offline instead */
 export async function reasonForDump(recovery: Recovery, archive: ArchiveFacts,
   { timeMs }: Pick<FoundDump, 'timeMs'>): Promise<string | null> {
-  const { plan, head, unreachable, empty, problems } = archive;
+  const { plan, head, unreachable, empty, problems, scratchProblem } = archive;
   if (timeMs === null) return '--dump names it';
   if (unreachable.length + empty.length + problems.length > 0) {
     return 'the catalogue of a target cannot be read';
   }
+  if (scratchProblem !== null) return `the offline rebuild lacks space (${scratchProblem})`;
   if (plan === null) return 'the catalogue is unfinished, or has gaps or invalid lines';
   if (plan.incompleteCount > 0) return 'the catalogue lacks xattrs or names of some files';
   if (archive.hasOtherAgentsFiles) return 'another archive agent may have the data of some files';

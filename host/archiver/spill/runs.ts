@@ -221,11 +221,6 @@ export class Runs {
   constructor(private readonly createFile: () => SyncScratchFile,
     private readonly runsMax = RUNS_MAX) {}
 
-  /** Of its scratch files. */
-  get sizeBytes(): number {
-    return (this.merged.at(-1)?.end ?? 0) + (this.recent.at(-1)?.end ?? 0);
-  }
-
   /** Adds a record whose payload is a range of `source`. */
   add(first: number, second: number, third = 0, source: Buffer = NO_BYTES, from = 0, to = 0): void {
     addCopy(this.open, first, second, third, source, from, to);

@@ -77,6 +77,13 @@ function setOf(inos: Iterable<number>): InoSet {
   return builder.finish();
 }
 
+function checkScratch(neededBytes: number, freeBytes: number): void {
+  if (neededBytes <= freeBytes) return;
+  throw errnoError('ENOSPC', `the catalogue needs about ${bytesText(neededBytes)} of temporary `
+    + `files, but ${scratchDir()} has ${bytesText(freeBytes)} free: set TMPDIR to a directory `
+    + 'with more space');
+}
+
 export class OfflinePlan {
   /** The record that the volume gets. */
   residue!: Residue;
@@ -161,8 +168,14 @@ export class OfflinePlan {
   /** @returns null if the chain has a flaw */
   private async encodeParts(): Promise<Chain | null> {
     const { store, warn, progress } = this.recovery;
+    const freeBytes = await this.o.scratch.freeBytes();
+    let neededBytes = 0;
     let isValid = true as boolean;
     await using encoders = new Encoders(this.o, ({ heads, bodies, highestIno, end }) => {
+      // What does not fit is only measured, so that the refusal can name the need.
+      neededBytes += (heads.length + bodies.length) * SCRATCH_FACTOR;
+      if (neededBytes > freeBytes) return;
+
       this.heads.addRun(heads);
       this.bodies.addRun(bodies);
       this.highestIno = Math.max(this.highestIno, highestIno);
@@ -178,24 +191,14 @@ export class OfflinePlan {
 
       await encoders.start({ bytes: part.bytes, archive: store.archive, id, partAge: done - 1 });
       readBytes += part.size;
-      if (readBytes >= PROJECTED_BYTES_MIN) await this.checkScratch(chainBytes / readBytes);
+      const growth = chainBytes / readBytes;
+      if (readBytes >= PROJECTED_BYTES_MIN) checkScratch(neededBytes * growth, freeBytes);
       progress.update('reading the catalogue', done, total, 'parts');
     });
     await encoders.finish();
-    await this.checkScratch(1);
+    checkScratch(neededBytes, freeBytes);
 
     return isValid && chain.complete && chain.gaps.length === 0 ? chain : null;
-  }
-
-  /** @param growth how many times as large the whole catalogue is as what has been read */
-  private async checkScratch(growth: number): Promise<void> {
-    const usedBytes = this.heads.sizeBytes + this.bodies.sizeBytes;
-    const neededBytes = usedBytes * growth * SCRATCH_FACTOR;
-    const availableBytes = usedBytes + await this.o.scratch.freeBytes();
-    if (neededBytes <= availableBytes) return;
-    throw errnoError('ENOSPC', `the catalogue needs about ${bytesText(neededBytes)} of temporary `
-      + `files, but ${scratchDir()} has ${bytesText(availableBytes)} free: set TMPDIR to a `
-      + 'directory with more space');
   }
 
   /** @returns null if the catalogue lacks the root directory, or leaves no inode numbers */
