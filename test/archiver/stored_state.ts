@@ -104,6 +104,7 @@ export const LEFTOVERS: readonly (readonly [name: string, value: object])[] = [
   ['srch.arc.thaw', { since: 1, target: 'far', size: 1 }],
   ['srch.arc.repair', { since: 1 }],
   ['arc.recovering', {}],
+  ['arc.residue.0', { headId: 'x' }],
   ['arc.takeover', { epoch: 1, seenEpoch: 0, seenSerial: 0 }],
   ['arc.applied', { tips: [], firstSeq: '1', lastSeq: '1' }],
   ['arc.recovery', { step: 'done', seq: '1', checkSeq: '0', continued: [] }],
