@@ -38,6 +38,13 @@ const SUITES = {
   mounted: { slots: SLOTS / 4, namespaces: ['mount', 'net'] },
 };
 
+/** Mounted files that hardly wait, and can exceed the default timeout beside others. */
+const BUSY_FILES = {
+  // It runs two routes at a time.
+  'mounted/site_matrix': { slots: SLOTS / 2, env: { TAP_TIMEOUT: '3000' } },
+  'mounted/recover': { env: { TAP_TIMEOUT: '1800' } },
+};
+
 const VARIANTS = {
   coverage: {
     has: (file) => !file.isMounted,
@@ -75,7 +82,8 @@ function describeFile(path) {
   if (path.endsWith('.slow.test.js')) suite = 'slow';
   else if (isMounted && name !== END_TO_END) suite = 'mounted';
 
-  return { name, path: `dist/test/${path}`, suite, isMounted, ...SUITES[suite] };
+  return { name, path: `dist/test/${path}`, suite, isMounted, ...SUITES[suite],
+    ...BUSY_FILES[name] };
 }
 
 function exceedsQuickCost(file, costs) {

@@ -21,11 +21,6 @@ import { COPIES, RECOVERIES } from './matrix/routes.js';
 import { DIRECTORIES } from './matrix/sites.js';
 import { checkNone, skipWithoutMatrix, testSite } from './matrix/suite.js';
 
-/** Beside other tests, this one can take longer than the runner's default. */
-const CI_TIMEOUT_MS = 1_700_000;
-
-if (!nightly()) t.setTimeout(CI_TIMEOUT_MS);
-
 /** Without links, emphasis and backticks. */
 function manualText(page: string): string {
   const markdown = fs.readFileSync(join(repoDir, 'docs', page), 'utf8');
