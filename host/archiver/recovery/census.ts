@@ -1,6 +1,6 @@
 /**
  * What the verification knows about inodes that it does not compare one by one: their counts, and a
- * random sample. Whoever writes such inodes collects this from their catalogue lines.
+ * random sample. The writer of such inodes collects this from their catalogue lines.
  *
  * Invariant: memory does not depend on the number of inodes.
  */

@@ -12,12 +12,16 @@ import type { SyncScratchFile } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 
-const [SECOND, THIRD, LENGTH, HEADER_BYTES] = [8, 16, 24, 28];
+const SECOND = 8;
+const THIRD = 16;
+const LENGTH = 24;
+const HEADER_BYTES = 28;
 const RUN_BYTES = 8 << 20;
 /** This many runs are merged into one, so 8 TiB need buffers for at most twice as many. */
 const RUNS_MAX = 1024;
 const MERGE_BYTES = 16 << 20;
-const [READ_BYTES_MIN, READ_BYTES_MAX] = [16 << 10, 1 << 20];
+const READ_BYTES_MIN = 16 << 10;
+const READ_BYTES_MAX = 1 << 20;
 
 /** `Buffer.copy` allocates a view, which takes longer than copying this many bytes. */
 const LOOP_BYTES_MAX = 192;
@@ -70,7 +74,9 @@ export class RunBuffer {
 
     // Records that are in order already are copied together.
     const sorted = Buffer.allocUnsafeSlow(this.size);
-    let [from, to, filled] = [0, 0, 0];
+    let from = 0;
+    let to = 0;
+    let filled = 0;
     for (const start of starts) {
       if (start !== to) {
         filled += copy(bytes, from, to, sorted, filled);

@@ -80,7 +80,7 @@ export class Edits {
     if (isFirstPart(item.id)) this.count(item.value, exists ? 1n : -1n);
   }
 
-  /** Whether an item in the trees is left out. Totals are counted anew. */
+  /** Whether an item in the trees is left out. Totals are recounted. */
   private readonly isDropped = ({ key }: Item): boolean => key[KEY_ZONE] === XATTR_TOTL_ZONE
     || (this.withoutXattrs.size > 0 && key[KEY_ZONE] === FS_ZONE && key[KEY_TYPE] === XATTR_TYPE
       && this.withoutXattrs.has(num(viewOf(key), 0)));

@@ -123,7 +123,7 @@ export class Survey {
     };
     // The items alone are faster, but mismatches elsewhere must be named if they are all there is.
     const isOnlyEvidence = this.report.findings.length === 0;
-    // The repair writes all srch entries anew.
+    // The repair rewrites all srch entries.
     ledger.startCollecting(!isOnlyEvidence);
     const ctx = this.trees.context({ onItem }, { ledger, onProgress: this.onProgress });
     if (isOnlyEvidence) walkVolume(ctx);

@@ -10,7 +10,10 @@ import { DIRENT_FIRST_POS } from '../../../core/format.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 
-const [UNKNOWN, VISITING, PLACED, UNPLACED] = [0, 1, 2, 3];
+const UNKNOWN = 0;
+const VISITING = 1;
+const PLACED = 2;
+const UNPLACED = 3;
 const CHUNK_ROWS = 1 << 14;
 
 /** Growing by chunks needs no second copy of the table. */

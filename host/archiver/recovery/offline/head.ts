@@ -29,7 +29,9 @@ export const KIND = { deleted: 0, plain: 1, undecided: 2, incomplete: 3, stray: 
 
 const AT = { kind: 0, type: 1, names: 4, links: 8, segments: 12, references: 16, owners: 20,
   itemBytes: 24, dataSeq: 28, size: 36, project: 44, end: 52 };
-const [SEGMENT_BYTES, REFERENCE_BYTES, OWNER_BYTES] = [24, 16, 8];
+const SEGMENT_BYTES = 24;
+const REFERENCE_BYTES = 16;
+const OWNER_BYTES = 8;
 /** Offsets in a link. */
 export const LINK = { entryBytes: 8, entry: 10 };
 /** Offsets in the value of an entry item. */

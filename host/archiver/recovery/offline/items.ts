@@ -73,7 +73,8 @@ export class PlanItems {
     const value = new Uint8Array(XattrTotlVal.size);
     for (const merge = this.plan.references.merge(); merge.current !== undefined;) {
       const { first: high, second: low } = merge.current;
-      let [bytes, count] = [0n, 0n];
+      let bytes = 0n;
+      let count = 0n;
       for (; merge.isAt(high, low); merge.advance()) {
         bytes += BigInt(merge.current.third);
         count++;

@@ -182,7 +182,8 @@ export class OfflinePlan {
       isValid &&= end !== 'invalid';
     });
 
-    let [readBytes, chainBytes] = [0, 0];
+    let readBytes = 0;
+    let chainBytes = 0;
     const chain = await readChain(store, { warn }, async (part, done, total) => {
       assert(part instanceof Part, 'the plan reads whole parts');
       const { id, base } = part.header;
@@ -281,7 +282,8 @@ export class OfflinePlan {
         const pos = this.directories.takePosition(dir);
         if (pos === null) continue;
 
-        const [entry, end] = [link + LINK.entry, nextLink(head, link)];
+        const entry = link + LINK.entry;
+        const end = nextLink(head, link);
         setNum(view, entry + ENTRY.pos, pos);
         this.byPosition.add(dir, pos, 0, bytes, entry, end);
         this.byHash.add(dir, view.getUint32(entry + ENTRY.hashHigh, true),
@@ -295,7 +297,8 @@ export class OfflinePlan {
   /** Omits all inodes that claim the same name, and those that `rebuild` looks up in the root. */
   private omitDisputed(): void {
     // Only a name that shares its hash is compared, so each is read a second time.
-    const [ahead, behind] = [this.byHash.merge(), this.byHash.merge()];
+    const ahead = this.byHash.merge();
+    const behind = this.byHash.merge();
     while (ahead.current !== undefined) {
       const { first: dir, second: high, third: low } = ahead.current;
       let count = 0;
@@ -308,7 +311,8 @@ export class OfflinePlan {
       const claimants = new Map<string, number>();
       for (; count > 0; count--, behind.advance()) {
         const entry = behind.current as RunRecord;
-        const [ino, name] = [inoOfEntry(entry), nameOfEntry(entry)];
+        const ino = inoOfEntry(entry);
+        const name = nameOfEntry(entry);
         if (ino >= this.firstNewIno) continue;
 
         const other = claimants.get(name);
