@@ -31,6 +31,8 @@ import type { Chunks, Range } from '../targets/target.js';
 /** From this share of a chunk on, a piece is passed on without a copy. */
 const PASSED_SHARE = 1 / 4;
 const NAME_MAX = 255;
+/** Checksum lines that are encoded together. */
+const PIECE_LINES = 256;
 /** No user file has a path below the agent's own directory, so the name cannot collide. */
 const CHECKSUMS_DIR = '.scoutfs-archive/';
 
@@ -68,8 +70,10 @@ export function isChecksumsPath(path: string): boolean {
 export function checksumLine(sha256: string, path: string): string {
   // sha256sum reads standard input for the name "-".
   const name = path === '-' ? './-' : path;
+  if (!/[\\\n\r]/.test(name)) return `${sha256}  ${name}\n`;
+
   const escaped = name.replaceAll('\\', '\\\\').replaceAll('\n', '\\n').replaceAll('\r', '\\r');
-  return `${escaped === name ? '' : '\\'}${sha256}  ${escaped}\n`;
+  return `\\${sha256}  ${escaped}\n`;
 }
 
 /** Identifies the names and contents of a container's members. */
@@ -83,7 +87,9 @@ Generator<Uint8Array> {
   const size = lines.reduce((sum, line) => sum + line.length, 0);
   yield encodeHeaders({ path: Buffer.from(path, 'latin1'), size, mode: 0o600, uid: 0, gid: 0,
     mtime: { sec, nsec: 0 } });
-  for (const line of lines) yield Buffer.from(line, 'latin1');
+  for (let at = 0; at < lines.length; at += PIECE_LINES) {
+    yield Buffer.from(lines.slice(at, at + PIECE_LINES).join(''), 'latin1');
+  }
   yield Buffer.alloc(padded(size) - size + 2 * BLOCK);
 }
 

@@ -38,7 +38,7 @@ const FIELD = {
   name: [0, 100], mode: [100, 8], uid: [108, 8], gid: [116, 8], size: [124, 12], mtime: [136, 12],
   checksum: [148, 8], type: [156, 1], magic: [257, 8],
 } as const;
-type Field = keyof typeof FIELD;
+type Field = readonly [offset: number, length: number];
 const MAGIC = 'ustar\x0000';
 const NS_PER_SEC = 1_000_000_000n;
 
@@ -48,6 +48,7 @@ export function padded(bytes: number): number {
 
 /** Bytes as a string with one character per byte. All strings below have this form. */
 export function latin1(bytes: Uint8Array): string {
+  if (Buffer.isBuffer(bytes)) return bytes.toString('latin1');
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1');
 }
 
@@ -64,9 +65,9 @@ function timeText({ sec, nsec }: TarTime): string {
   return `-${ns / NS_PER_SEC}.${String(ns % NS_PER_SEC).padStart(9, '0')}`;
 }
 
-/** A numeric field has 7 or 11 octal digits. */
+/** A numeric field has octal digits and a final NUL. */
 function fits(field: Field, value: number): boolean {
-  return value >= 0 && value < (FIELD[field][1] === 8 ? 8 ** 7 : 8 ** 11);
+  return value >= 0 && value < (field[1] === 8 ? 8 ** 7 : 8 ** 11);
 }
 
 function checksum(block: Uint8Array): number {
@@ -76,35 +77,49 @@ function checksum(block: Uint8Array): number {
   return sum;
 }
 
+/** @returns the sum of the bytes written */
+function writeText(block: Buffer, field: Field, value: string): number {
+  let sum = 0;
+  for (let i = Math.min(value.length, field[1]) - 1; i >= 0; i--) {
+    sum += block[field[0] + i] = value.charCodeAt(i);
+  }
+  return sum;
+}
+
+/** Writes 0 for a value that does not fit. @returns the sum of the bytes written */
+function writeOctal(block: Buffer, field: Field, value: number, digits = field[1] - 1): number {
+  let rest = fits(field, value) ? value : 0;
+  let sum = 0;
+  for (let i = digits - 1; i >= 0; i--) {
+    sum += block[field[0] + i] = 0x30 + (rest & 7);
+    rest = Math.floor(rest / 8);
+  }
+  return sum;
+}
+
 /** `block` is zeroed. Summing while writing avoids a native call per field and a second pass. */
 function writeHeader(block: Buffer, type: string, name: string, entry: TarEntry, size: number):
 void {
   let sum = 0x20 * FIELD.checksum[1];
-  const text = (field: Field, value: string): void => {
-    const start = FIELD[field][0];
-    for (let i = Math.min(value.length, FIELD[field][1]) - 1; i >= 0; i--) {
-      sum += block[start + i] = value.charCodeAt(i);
-    }
-  };
-  const octal = (field: Field, value: number): void => {
-    text(field, (fits(field, value) ? value : 0).toString(8).padStart(FIELD[field][1] - 1, '0'));
-  };
-  text('name', name);
-  octal('mode', entry.mode & 0o7777);
+  sum += writeText(block, FIELD.name, name);
+  sum += writeOctal(block, FIELD.mode, entry.mode & 0o7777);
   // A reader without pax support must not give a file with a large owner id to root.
-  octal('uid', fits('uid', entry.uid) ? entry.uid : 65534);
-  octal('gid', fits('gid', entry.gid) ? entry.gid : 65534);
-  octal('size', size);
-  octal('mtime', Number(entry.mtime.sec));
-  text('type', type);
-  text('magic', MAGIC);
-  text('checksum', `${sum.toString(8).padStart(6, '0')}\0 `);
+  sum += writeOctal(block, FIELD.uid, fits(FIELD.uid, entry.uid) ? entry.uid : 65534);
+  sum += writeOctal(block, FIELD.gid, fits(FIELD.gid, entry.gid) ? entry.gid : 65534);
+  sum += writeOctal(block, FIELD.size, size);
+  sum += writeOctal(block, FIELD.mtime, Number(entry.mtime.sec));
+  sum += writeText(block, FIELD.type, type);
+  sum += writeText(block, FIELD.magic, MAGIC);
+
+  // The checksum has six digits, a NUL and a space.
+  writeOctal(block, FIELD.checksum, sum, 6);
+  block[FIELD.checksum[0] + 7] = 0x20;
 }
 
 function paxRecords(entry: TarEntry, path: string): string {
   let records = path.length > FIELD.name[1] ? record('path', path) : '';
   for (const field of ['size', 'uid', 'gid'] as const) {
-    if (!fits(field, entry[field])) records += record(field, String(entry[field]));
+    if (!fits(FIELD[field], entry[field])) records += record(field, String(entry[field]));
   }
   for (const field of ['mtime', 'atime', 'ctime'] as const) {
     const time = entry[field];
@@ -136,13 +151,13 @@ export function corruptTar(what: string): ScoutfsError {
 
 /** The fields that are needed to walk an archive. @throws BAD_CONTAINER */
 export function decodeHeader(block: Buffer): { type: string; name: string; size: number } {
-  const text = (field: Field): string =>
-    block.toString('latin1', FIELD[field][0], FIELD[field][0] + FIELD[field][1]).split('\0')[0] ??
-      '';
-  if (parseInt(text('checksum'), 8) !== checksum(block) || !/^[0-7]+$/.test(text('size'))) {
+  const text = ([start, length]: Field): string =>
+    block.toString('latin1', start, start + length).split('\0')[0] ?? '';
+  const size = text(FIELD.size);
+  if (parseInt(text(FIELD.checksum), 8) !== checksum(block) || !/^[0-7]+$/.test(size)) {
     throw corruptTar('invalid tar header');
   }
-  return { type: text('type'), name: text('name'), size: parseInt(text('size'), 8) };
+  return { type: text(FIELD.type), name: text(FIELD.name), size: parseInt(size, 8) };
 }
 
 /** @throws BAD_CONTAINER */
