@@ -28,7 +28,6 @@ import type { FileView } from '../store/inspect.js';
 import { inspect } from '../store/inspect.js';
 import { POLLS } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { OpenFiles } from '../volume/open_files.js';
 import type { Position } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
 import type { SeqTimes } from './seq_times.js';
@@ -265,11 +264,9 @@ export class OverdueCopies {
     await ctx.volume.sync();
     const { committedSeq } = await ctx.volume.stat();
     for (const { ino } of files) this.copying.add(ino);
-    const copies = (async () => {
-      await using open = new OpenFiles(ctx);
-      const { blockedOn } = await this.queue.copy(files, committedSeq, open);
+    const copies = this.queue.copy(files, committedSeq).then(({ blockedOn }) => {
       for (const name of blockedOn) this.blockedOn.add(name);
-    })().finally(() => { for (const { ino } of files) this.copying.delete(ino); });
+    }).finally(() => { for (const { ino } of files) this.copying.delete(ino); });
     if (ctx.mode !== 'agent') await copies;
     copies.catch((e: unknown) => {
       if (isFatal(e) || ctx.stop.stopped) return;

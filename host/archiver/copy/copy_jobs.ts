@@ -18,7 +18,6 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, inspect } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { OpenFiles } from '../volume/open_files.js';
 import type { Candidate } from './candidate.js';
 import { byPath, isPacked } from './candidate.js';
 import type { Part, Queued } from './copy.js';
@@ -173,18 +172,16 @@ export class CopyJobs {
     const { ctx } = this;
     return { queue: this.queue, task: async (freeSlot) => {
       if (isSequential(ctx, this.targets)) await this.resize();
-      await using open = new OpenFiles(ctx);
-      if (offer['kind'] === 'segment') return await this.helpWithSegment(offer, open, freeSlot);
+      if (offer['kind'] === 'segment') return await this.helpWithSegment(offer, freeSlot);
       const inos = decodeInos(offer['inos']).filter((ino) => !isLocked(ino));
-      const files = (await this.plan(inos, offer, open)).filter((c) => isPacked(c, ctx.tuning));
+      const files = (await this.plan(inos, offer)).filter((c) => isPacked(c, ctx.tuning));
       if (files.length > 0) await this.copier.copyPacked(files.sort(byPath), freeSlot);
       return null;
     } };
   }
 
-  private async helpWithSegment(offer: Fields, open: OpenFiles, freeSlot: () => void):
-  Promise<Fields | null> {
-    const [file] = await this.plan([u64Of(offer['ino'], OFFER)], offer, open);
+  private async helpWithSegment(offer: Fields, freeSlot: () => void): Promise<Fields | null> {
+    const [file] = await this.plan([u64Of(offer['ino'], OFFER)], offer);
     if (file === undefined || recordName(file) !== offer['record']) return null;
     // All segments have one name, even if the file was renamed meanwhile.
     file.path = Buffer.from(textOf(offer['path'], OFFER), 'latin1');
@@ -196,7 +193,7 @@ export class CopyJobs {
   }
 
   /** The offered files that need a copy. The offer's `dataSeq` is committed, so a write shows. */
-  private async plan(inos: readonly bigint[], offer: Fields, open: OpenFiles): Promise<Queued[]> {
+  private async plan(inos: readonly bigint[], offer: Fields): Promise<Queued[]> {
     const { ctx, targets } = this;
     const [batch, ledgers, files] = [new InodeBatch(ctx), new LedgerCache(ctx), [] as Queued[]];
     const lastSeq = u64Of(offer['dataSeq'], OFFER);
@@ -206,7 +203,7 @@ export class CopyJobs {
         return view && await planCopy(ctx, file, view, ledgers);
       }).catch(ignore);
       if (plan == null || typeof plan === 'string') return;
-      if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push({ open, ...plan });
+      if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push(plan);
     });
     return files;
   }

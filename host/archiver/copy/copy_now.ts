@@ -6,7 +6,6 @@ import { forEachLimit } from '../../util/async.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { OpenFiles } from '../volume/open_files.js';
 import type { Candidate } from './candidate.js';
 import { planCopy, removeObsolete } from './copy.js';
 import { CopyQueue } from './copy_queue.js';
@@ -26,7 +25,6 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
   const { committedSeq } = await ctx.volume.stat();
   const ledgers = new LedgerCache(ctx);
   const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
-  await using open = new OpenFiles(ctx);
   const batch = new InodeBatch(ctx);
   await forEachLimit(inos, batch.parallel, async (ino) => {
     await batch.use(ino, async (file) => {
@@ -37,9 +35,8 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
       if (plan === 'unrecorded') unrecorded.push(ino);
       if (plan === null || typeof plan === 'string') return;
       candidates.push(plan);
-      open.keep(file);
-    }, { opener: open }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
+    }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
   });
   await recoverRecords(ctx, unrecorded);
-  return (await new CopyQueue(ctx).copy(candidates, committedSeq, open)).blockedOn;
+  return (await new CopyQueue(ctx).copy(candidates, committedSeq)).blockedOn;
 }

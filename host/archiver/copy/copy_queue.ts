@@ -12,7 +12,6 @@
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
 import { shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
-import type { OpenFiles } from '../volume/open_files.js';
 import type { Candidate } from './candidate.js';
 import { byPath, costOf, isPacked } from './candidate.js';
 import type { Queued } from './copy.js';
@@ -84,8 +83,7 @@ export class CopyQueue {
    * to the next walk.
    * @param committedSeq read before the candidates were inspected
    */
-  async copy(candidates: readonly Candidate[], committedSeq: bigint, open: OpenFiles):
-  Promise<CopyResult> {
+  async copy(candidates: readonly Candidate[], committedSeq: bigint): Promise<CopyResult> {
     const { stats, tuning } = this.ctx;
     const result: CopyResult = { blockedOn: new Set(), overflowed: new Set() };
     const entries: Entry[] = [];
@@ -96,7 +94,7 @@ export class CopyQueue {
       const before = this.entries.get(c.ino);
       if (before?.lane === lane && isSameCopy(before.file, c)) entries.push(before);
       else if (lane.waiting.size >= waitingMax) result.overflowed.add(lane);
-      else entries.push(this.enter({ open, ...c }, lane));
+      else entries.push(this.enter({ ...c }, lane));
       stats.plannedBytes += costOf(c, tuning);
     }
     this.start();
