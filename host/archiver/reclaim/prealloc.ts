@@ -13,7 +13,8 @@ import { punch } from '../stage/holes.js';
 import { clip, uncovered } from '../stage/stage_plan.js';
 import type { FileRecord } from '../state/record.js';
 import type { Range } from '../targets/target.js';
-import { unwrittenBytes } from '../volume/unwritten.js';
+import type { Row } from '../volume/row.js';
+import { unwrittenBytes, unwrittenIn } from '../volume/unwritten.js';
 import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
@@ -33,6 +34,23 @@ export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<numb
   return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
 }
 
+/** For `RowParts.extents`: whether `allocatedIn` needs them. */
+export function hidesAllocated({ stat, preallocBlocks }: Pick<Row, 'stat' | 'preallocBlocks'>):
+boolean {
+  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
+  return preallocBlocks === null && onlineBytes < stat.size && onlineBytes <= ESTIMATED_BYTES_MAX;
+}
+
+/** What a release can free. The blocks past the EOF of a dense online file are omitted. */
+export function allocatedIn(row: Row): number {
+  const { size, onlineBlocks, retention } = row.stat;
+  const onlineBytes = onlineBlocks * BLOCK_BYTES;
+  if (onlineBytes >= size || onlineBytes > ESTIMATED_BYTES_MAX) return onlineBytes;
+
+  const { inside, pastEof } = unwrittenIn(row);
+  return onlineBytes + (retention ? 0 : inside) + pastEof;
+}
+
 /**
  * Frees what the release of a file's online segments has left.
  * @param extents from before that release; their online blocks outside the segments are zeros
@@ -40,24 +58,24 @@ export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<numb
  */
 export async function releasePreallocated(file: Inode, { segments, size, version }: FileRecord,
   extents: readonly Extent[]): Promise<number> {
-  const allocatedIn = (range: Range): number =>
+  const bytesIn = (range: Range): number =>
     totalLength([...clip(extents, 'online', range), ...clip(extents, 'unwritten', range)]);
   const end = roundUpToBlock(size);
   const unwritten = segments.filter((segment) => clip(extents, 'online', segment).length === 0)
     .flatMap(({ offset, length }) =>
       clip(extents, 'unwritten', { offset, length: roundUpToBlock(length) }));
-  let gaps = uncovered(segments, end).filter((gap) => allocatedIn(gap) > 0);
+  let gaps = uncovered(segments, end).filter((gap) => bytesIn(gap) > 0);
   if (gaps[0] !== undefined && !await punch(file, gaps[0], version)) gaps = [];
   for (const range of [...gaps, ...unwritten]) {
     await file.release(range.offset, range.length, version);
     await punch(file, range, version);
   }
-  const pastEof = allocatedIn({ offset: end, length: Infinity });
+  const pastEof = bytesIn({ offset: end, length: Infinity });
   const last = extents.at(-1);
   // Any release of a file without online blocks frees those past EOF. A range that included them
   // would make them offline if a reader has just staged something.
   if (pastEof > 0 && last !== undefined) {
     await file.release(last.offset + last.length, BLOCK_BYTES, version);
   }
-  return gaps.reduce((sum, gap) => sum + allocatedIn(gap), totalLength(unwritten) + pastEof);
+  return gaps.reduce((sum, gap) => sum + bytesIn(gap), totalLength(unwritten) + pastEof);
 }

@@ -8,6 +8,7 @@
  *   - removing a pin moves the file in the meta index, so the release cursor visits it again
  */
 import { countOf, decodeJson, encodeJson, textOf } from '../../observe/archive/stored.js';
+import type { Row } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
 import { ON_FILE } from './xattrs.js';
 
@@ -75,10 +76,23 @@ export async function removePins(file: Inode, uid: number): Promise<void> {
   }
 }
 
-/** Root's pin and the owner's, even if expired. @param names of the file's hidden xattrs */
+/** The users whose pins hold on a file. */
+const holdersOf = (owner: number): number[] => (owner === 0 ? [0] : [0, owner]);
+
+/** Root's pin and the owner's, even if expired. */
+export function pinsIn(row: Row): FilePin[] {
+  const pins: FilePin[] = [];
+  for (const uid of holdersOf(row.posix.uid)) {
+    const value = row.xattr(pinName(uid));
+    if (value !== null) pins.push(decodePin(uid, value));
+  }
+  return pins;
+}
+
+/** As `pinsIn`. @param names of the file's hidden xattrs */
 export async function readPins(file: Inode, names: readonly string[]): Promise<FilePin[]> {
   const pins: FilePin[] = [];
-  for (const uid of new Set([0, file.posix.uid])) {
+  for (const uid of holdersOf(file.posix.uid)) {
     const pin = names.includes(pinName(uid)) ? await readPin(file, uid) : null;
     if (pin !== null) pins.push(pin);
   }

@@ -19,6 +19,7 @@
 import {
   ARC, ARC_SEARCHABLE, TOTALS_ID, countOf, decodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from '../../observe/archive/stored.js';
+import type { Row, RowParts } from '../volume/row.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { isQuotaXattr } from './charge_names.js';
 import { IN_RECOVERY, ON_FILE } from './xattrs.js';
@@ -155,6 +156,21 @@ export function hasSameBytes(a: FileRecord, b: FileRecord): boolean {
 export function recordIds(names: readonly string[]): RecordId[] {
   return names.flatMap((name) => parseRecordName(name) ?? [])
     .sort((a, b) => compareRecordIds(b, a));
+}
+
+/** What `recordsIn` needs, and the xattr `CONFLICT`. */
+export const RECORD_PARTS = {
+  xattrs: (name: string): boolean => name === CONFLICT || RECORD.test(name),
+} satisfies RowParts;
+
+/** All records of a file, latest first. @throws EUCLEAN */
+export function recordsIn(row: Row): FileRecord[] {
+  const records: FileRecord[] = [];
+  for (const [name, xattr] of row.xattrs) {
+    const id = parseRecordName(name);
+    if (id !== null) records.push(decodeRecord(id, xattr.value));
+  }
+  return records.sort((a, b) => compareRecordIds(b, a));
 }
 
 async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {

@@ -5,6 +5,7 @@
  *
  * Invariant: the marked data version is not archived until an administrator has accepted it.
  */
+import type { Fields } from '../../observe/archive/stored.js';
 import { encodeJson, u64Of } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
@@ -20,7 +21,10 @@ export async function markUnverified(file: Inode, version: bigint): Promise<void
 }
 
 /** A write ends the doubt: its writer has decided to use the file. */
-export async function isUnverified(file: Inode, version: bigint): Promise<boolean> {
-  const mark = await getJson(file, UNVERIFIED);
+export function marksVersion(mark: Fields | null, version: bigint): boolean {
   return mark !== null && u64Of(mark['version'], UNVERIFIED) === version;
+}
+
+export async function isUnverified(file: Inode, version: bigint): Promise<boolean> {
+  return marksVersion(await getJson(file, UNVERIFIED), version);
 }

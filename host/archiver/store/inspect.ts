@@ -7,23 +7,28 @@
  */
 import { pathText } from '../../env/os/path_bytes.js';
 import { piecesOf, truncated } from '../../env/pipeline.js';
+import type { Fields } from '../../observe/archive/stored.js';
 import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { storedRange } from '../format/container_repack.js';
 import type { Placement } from '../policy/policy.js';
 import { isBusy, markBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { readPins } from '../state/file_pins.js';
+import { isPinName, pinsIn } from '../state/file_pins.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { countsForPolicy, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
-import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
-import { UNVERIFIED, isUnverified } from '../state/unverified.js';
+import {
+  FAILED, RECORD_PARTS, recordFor, recordName, recordsIn, referenceName,
+} from '../state/record.js';
+import { UNVERIFIED, marksVersion } from '../state/unverified.js';
 import { isFatal } from '../stop.js';
 import { failureOf } from '../targets/target.js';
-import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import { NO_ARCHIVE, SAM_FLAGS, decodeFlags, isGatewayScratch } from '../volume/gateway.js';
+import type { Row, RowParts } from '../volume/row.js';
+import { isNamedFile, rowOf } from '../volume/row.js';
 import { isQuarantined, isStatePath } from '../volume/state_paths.js';
 import type { Inode, InodeStat, PosixStat, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
@@ -31,6 +36,7 @@ import type { Store } from './store.js';
 
 const LEDGER_CACHE_MS = 1000;
 const LEDGER_CACHE_MAX = 1000;
+const LEDGERS_PARALLEL = 8;
 const REASON_CHARS_MAX = 500;
 /** The message of a `TargetError`, up to the end of the text that quotes it. */
 const TARGET_MESSAGE = /\b(target [^\s:]+): .*/s;
@@ -89,8 +95,8 @@ export async function redactFailure(ctx: Store, file: Inode, failure: Failure): 
   ctx.log.warn(`cannot ${failure.step} ${name}: ${failure.reason}`);
 }
 
-export async function readFailure(file: Inode): Promise<Failure | null> {
-  const f = await getJson(file, FAILED);
+/** @param f the xattr `FAILED` */
+export function failureFrom(f: Fields | null): Failure | null {
   return f === null ? null : {
     step: textOf(f['step'], FAILED), reason: textOf(f['reason'], FAILED),
     at: countOf(f['at'], FAILED), version: textOf(f['version'], FAILED),
@@ -98,34 +104,49 @@ export async function readFailure(file: Inode): Promise<Failure | null> {
   };
 }
 
-/** @returns null for anything but a user's regular file that has a name */
-export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
-  known?: InodeStat): Promise<FileView | null> {
-  const { ino, posix } = file;
-  if (posix.type !== 'file' || posix.nlink === 0) return null;
-  const stat = known ?? await file.stat();
-  // A link that is made after the open moves the inode in the index, so it is seen later.
-  const [names, all] =
-    await Promise.all([file.hiddenXattrNames(), pathsOf(ctx.volume, file, posix.nlink)]);
+export async function readFailure(file: Inode): Promise<Failure | null> {
+  return failureFrom(await getJson(file, FAILED));
+}
+
+/** What `inspectRow` needs. */
+export const VIEW_PARTS = {
+  filesOnly: true,
+  paths: true,
+  xattrs: (name: string): boolean => RECORD_PARTS.xattrs(name) || isPinName(name) ||
+    name === SAM_FLAGS || name === FAILED || name === UNVERIFIED,
+} satisfies RowParts;
+
+/** @returns null for anything but a user's regular file that has a name @throws EUCLEAN */
+export function inspectRow(ctx: Pick<Store, 'place'>, row: Row | null): FileView | null {
+  if (row === null || !isNamedFile(row.posix)) return null;
   // A roll-forward that fails to replace a file leaves it with a second name in the quarantine.
-  const paths = all.filter((path) => !isQuarantined(path));
+  const paths = row.paths.filter((path) => !isQuarantined(path));
   if (paths.length === 0 || paths.some(isStatePath)) return null;
-  const flags = names.includes(SAM_FLAGS) ? await readFlags(file) : 0n;
-  const records = await readRecords(file, names);
-  // Another agent has just replaced a record, so the listing lacks the new references too.
-  if (records.some((record) => !names.includes(recordName(record)))) return inspect(ctx, file);
+
+  const { ino, posix, stat } = row;
+  const flags = decodeFlags(row.xattr(SAM_FLAGS));
+  const records = recordsIn(row);
   const eligible = paths.filter((path) => !isGatewayScratch(path));
   return {
-    ino, posix, stat, names, flags, records, record: recordFor(records, stat),
+    ino, posix, stat, names: row.names('hidden'), flags, records, record: recordFor(records, stat),
     paths: eligible.length === 0 ? paths : eligible,
     placement: eligible.length === 0 || (flags & NO_ARCHIVE) !== 0n ? NOWHERE : ctx.place({
       paths: eligible, size: stat.size, uid: posix.uid, gid: posix.gid, project: stat.projectId,
     }),
-    failure: names.includes(FAILED) ? await readFailure(file) : null,
-    isUnverified: names.includes(UNVERIFIED) && await isUnverified(file, stat.dataVersion),
-    pins: await readPins(file, names),
+    failure: failureFrom(row.json(FAILED)),
+    isUnverified: marksVersion(row.json(UNVERIFIED), stat.dataVersion),
+    pins: pinsIn(row),
   };
 }
+
+/** `inspectRow` for an open inode. */
+export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
+  known?: InodeStat): Promise<FileView | null> {
+  return inspectRow(ctx, await rowOf(ctx.volume, file, VIEW_PARTS, known));
+}
+
+/** The ledger of a container, or null if it has none. @throws the error of reading it */
+export type Ledgers = (id: bigint) => Ledger | null;
 
 /** Saves reading the same ledger for each of its files. */
 export class LedgerCache {
@@ -144,6 +165,29 @@ export class LedgerCache {
     const ledger = readLedger(this.ctx.volume, id);
     this.entries.set(id, { atMs, ledger });
     return ledger;
+  }
+
+  /** Reads the ledgers of the files' records. Call it after reading their rows. */
+  async load(files: Iterable<Pick<FileView, 'record'> | null | undefined>): Promise<Ledgers> {
+    const ids = new Set<bigint>();
+    for (const file of files) {
+      for (const { container } of file?.record?.segments ?? []) ids.add(container);
+    }
+
+    const [ledgers, errors] = [new Map<bigint, Ledger | null>(), new Map<bigint, unknown>()];
+    await forEachLimit([...ids], LEDGERS_PARALLEL, async (id) => {
+      try {
+        ledgers.set(id, await this.get(id));
+      } catch (e) {
+        if (isFatal(e)) throw e;
+        errors.set(id, e);
+      }
+    });
+    return (id) => {
+      const ledger = ledgers.get(id);
+      if (ledger === undefined) throw errors.get(id) ?? new Error(`ledger ${id} was not loaded`);
+      return ledger;
+    };
   }
 
   forget(id: bigint): void {
@@ -179,8 +223,8 @@ function isRemoved({ dead }: Ledger, { onlineBlocks, offlineBlocks }: InodeStat)
 }
 
 /** Compares the ledgers of a file's record with the file's rule. */
-export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
-  ledgers: LedgerCache): Promise<Protection> {
+export function protectionIn(ctx: Pick<Store, 'policy'>, view: FileView, ledgers: Ledgers):
+Protection {
   const { record } = view;
   const unusable = (why: string): Protection => ({ unusable: why, present: [], lacking: [] });
   if (record === null) return unusable('it has no copy yet');
@@ -190,7 +234,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
   for (const segment of record.segments) {
     const id = segment.container;
     if (!view.names.includes(referenceName(id))) return unusable(`no reference to container ${id}`);
-    const ledger = await ledgers.get(id);
+    const ledger = ledgers(id);
     if (ledger === null) return unusable(`container ${id} has no ledger`);
     if (isRemoved(ledger, view.stat)) return unusable(`container ${id} was removed`);
     const good = ledger.copies.filter((c) => countsForPolicy(c) && configured.includes(c.target));
@@ -204,6 +248,12 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     if (targets.length > 0) result.lacking.push({ ledger, targets });
   }
   return result;
+}
+
+/** `protectionIn` for a single file. */
+export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
+  ledgers: LedgerCache): Promise<Protection> {
+  return protectionIn(ctx, view, await ledgers.load([view]));
 }
 
 /** A path or an inode number for messages. Quoted, so that it is inert on a terminal. */

@@ -17,7 +17,8 @@ export const NO_ARCHIVE = 4n;
 
 /** An absent or malformed value counts as 0. */
 export function decodeFlags(value: Buffer | null): bigint {
-  const text = value?.toString().trim() ?? '';
+  if (value === null) return 0n;
+  const text = value.toString().trim();
   return /^\d{1,20}$/.test(text) ? BigInt(text) : 0n;
 }
 

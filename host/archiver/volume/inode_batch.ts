@@ -16,6 +16,7 @@ import { Coalescer } from '../../util/coalescer.js';
 import type { Tuning } from '../tuning.js';
 import type { Described, SnapshotSource } from './inode_snapshot.js';
 import { InodeSnapshot } from './inode_snapshot.js';
+import { withOpen } from './row_pages.js';
 import type { Expected, Inode, Volume, XattrChange } from './volume.js';
 import { BATCH_DATA_BYTES_MAX } from './volume.js';
 
@@ -36,11 +37,7 @@ export interface UseOptions<T> {
   opener?: { use(ino: bigint, task: Task<T>): Promise<T | null> };
 }
 
-/** @returns null when the inode does not exist */
-export async function withOpen<T>(volume: Volume, ino: bigint, task: Task<T>): Promise<T | null> {
-  await using file = await volume.open(ino);
-  return file === null ? null : await task(file);
-}
+export { withOpen };
 
 export class InodeBatch implements SnapshotSource {
   readonly volume: Volume;

@@ -2,6 +2,7 @@
  * Measures the blocks that fallocate(2) or the file system has preallocated.
  */
 import { InodeSnapshot } from './inode_snapshot.js';
+import type { Row } from './row.js';
 import type { Inode, InodeStat } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
@@ -17,18 +18,34 @@ export function isAutomatic(pastEofBytes: number, stat: InodeStat): boolean {
   return pastEofBytes <= Math.min(dataBytes, PREALLOC_BYTES);
 }
 
-export async function unwrittenBytes(file: Inode, size: number):
-Promise<{ inside: number; pastEof: number }> {
-  if (file instanceof InodeSnapshot) {
-    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
-  }
-  const end = roundUpToBlock(size);
+interface Unwritten {
+  inside: number;
+  pastEof: number;
+}
+
+/** For `RowParts.extents`: whether `unwrittenIn` needs them. */
+export const hidesUnwritten = ({ preallocBlocks }: Pick<Row, 'preallocBlocks'>): boolean =>
+  preallocBlocks === null;
+
+/** In bytes. */
+export function unwrittenIn({ preallocBlocks, extents, stat }:
+Pick<Row, 'preallocBlocks' | 'extents'> & { stat: { size: number } }): Unwritten {
+  if (preallocBlocks !== null) return { inside: 0, pastEof: preallocBlocks * BLOCK_BYTES };
+
+  const end = roundUpToBlock(stat.size);
   let [inside, pastEof] = [0, 0];
-  for (const { offset, length, state } of await file.extents()) {
+  for (const { offset, length, state } of extents ?? []) {
     if (state !== 'unwritten') continue;
     const insideBytes = Math.min(length, Math.max(0, end - offset));
     inside += insideBytes;
     pastEof += length - insideBytes;
   }
   return { inside, pastEof };
+}
+
+export async function unwrittenBytes(file: Inode, size: number): Promise<Unwritten> {
+  if (file instanceof InodeSnapshot) {
+    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
+  }
+  return unwrittenIn({ preallocBlocks: null, extents: await file.extents(), stat: { size } });
 }

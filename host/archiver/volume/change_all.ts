@@ -1,0 +1,94 @@
+/**
+ * Applies the verdicts on many rows: with batch calls, and with single calls where the mount has
+ * none or refuses one.
+ *
+ * Invariant: a refusal has changed nothing, or a prefix of the change. The single calls therefore
+ * never use the old verdict: they read the row again from the open inode, and judge it again.
+ */
+import { forEachLimit } from '../../util/async.js';
+import { isFatal } from '../stop.js';
+import type { Row, RowParts } from './row.js';
+import { rowOf } from './row.js';
+import type { Read, RowDeps } from './row_pages.js';
+import { byIno, withOpen } from './row_pages.js';
+import type { BatchCalls, Inode, XattrChange } from './volume.js';
+
+export interface Executors<T> {
+  /** One batch call. @returns for each change whether it was made */
+  batch(calls: BatchCalls, changes: T[]): Promise<boolean[]>;
+  /** A batch call has made the change. */
+  onBatched?(change: T): void;
+  /** Opens the inode, reads its row, and judges it again. An error ends `changeAll`. */
+  single(change: T): Promise<void>;
+}
+
+/** All batch calls come first, in inode order, because single calls can take hours. */
+export async function changeAll<T extends { ino: bigint }>({ volume, tuning }: RowDeps,
+  changes: readonly T[], executors: Executors<T>): Promise<void> {
+  const sorted = [...changes].sort(byIno);
+  const refused: T[] = [];
+  for (let at = 0; at < sorted.length; at += tuning.callInodes) {
+    const some = sorted.slice(at, at + tuning.callInodes);
+    const isDone = volume.batch === null ? [] : await executors.batch(volume.batch, some);
+    for (const [i, change] of some.entries()) {
+      if (isDone[i] === true) executors.onBatched?.(change);
+      else refused.push(change);
+    }
+  }
+
+  await forEachLimit(refused, tuning.fileParallel, (change) => executors.single(change));
+}
+
+/** Hidden xattrs only. */
+export type XattrEdit = Pick<XattrChange, 'set' | 'remove'>;
+
+/** The single calls of an edit. @returns false at the first `create` that finds its xattr */
+export async function editOpen(file: Inode, { set = [], remove = [] }: XattrEdit):
+Promise<boolean> {
+  for (const { name, value, create } of set) {
+    if (!await file.setXattr(name, value, create ? 'create' : undefined)) return false;
+  }
+  for (const name of remove) await file.removeXattr(name);
+  return true;
+}
+
+export interface Editor<T> {
+  /** What `judge` needs, as given to the reader. */
+  parts: RowParts;
+  /** It can run twice for an inode. @returns null to leave the inode as it is */
+  judge(row: Row, item: T): XattrEdit | null;
+  onEdited?(item: T): void;
+  /** For an error of one inode that is not fatal. Without it, the error ends `editAll`. */
+  onError?(item: T, error: unknown): Promise<void> | void;
+}
+
+/** `changeAll` for a rule that changes only xattrs. It skips inodes that do not exist. */
+export async function editAll<T>(d: RowDeps, page: readonly Read<T>[], editor: Editor<T>):
+Promise<void> {
+  const fail = async (item: T, e: unknown): Promise<void> => {
+    if (isFatal(e) || editor.onError === undefined) throw e;
+    await editor.onError(item, e);
+  };
+
+  const changes: { ino: bigint; item: T; change: XattrChange }[] = [];
+  for (const read of page) {
+    try {
+      const { ino, item, row } = read;
+      const edit = row && editor.judge(row, item);
+      if (row && edit) changes.push({ ino, item, change: { ...edit, ...row.expected } });
+    } catch (e) {
+      await fail(read.item, e);
+    }
+  }
+
+  await changeAll(d, changes, {
+    batch: (calls, some) => calls.record(some.map(({ change }) => change)),
+    onBatched: ({ item }) => editor.onEdited?.(item),
+    single: async ({ ino, item }) => {
+      await withOpen(d.volume, ino, async (file) => {
+        const edit = editor.judge(await rowOf(d.volume, file, editor.parts), item);
+        if (edit !== null && await editOpen(file, edit)) editor.onEdited?.(item);
+      }).catch((e: unknown) => fail(item, e));
+    },
+  });
+}

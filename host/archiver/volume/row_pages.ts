@@ -1,0 +1,238 @@
+/**
+ * Reads the rows of many inodes: with batch calls, and from an open inode where the mount has none
+ * or refuses one.
+ *
+ * Invariants
+ *   - a page has consecutive items in their order, so a cursor can advance to its last one
+ *   - a page ends with the call that reaches `PAGE_BYTES`, because users choose the size of xattrs
+ *   - the path of a directory is read after every row that uses it
+ *   - at most `tuning.fileParallel` inodes are open, and none while the caller has a page
+ */
+import { errnoError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
+import { Coalescer } from '../../util/coalescer.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
+import type { Tuning } from '../tuning.js';
+import type { RowParts } from './row.js';
+import { Row, isNamedFile, rowOf } from './row.js';
+import type { Inode, Link, Volume } from './volume.js';
+import { BATCH_DATA_BYTES_MAX, ROOT_INO } from './volume.js';
+
+const PAGE_BYTES = 8 << 20;
+const PAGE_CALLS = 8;
+/** Pages grow from this size, so that a caller that stops early wastes little. */
+const FIRST_PAGE_ROWS = 16;
+const SLASH = Buffer.from('/');
+
+export interface RowDeps {
+  volume: Volume;
+  tuning: Pick<Tuning, 'fileParallel' | 'callInodes'>;
+}
+
+export interface ReadOptions extends RowParts {
+  /** A batch call returns the data of wholly online files up to this size, and up to 64 KiB. */
+  dataBytesMax?: number;
+  /** See `BatchCalls.describe`. */
+  evenIfOpen?: boolean;
+  /** Opens no inode, because the caller opens those with `needsOpen` anyway. */
+  batchOnly?: boolean;
+}
+
+export type Item = bigint | { readonly ino: bigint };
+/** An array stands for its items, and saves a promise for each. */
+export type Items<T> = Iterable<T | T[]> | AsyncIterable<T | T[]>;
+
+/** The result of reading one item's inode. */
+export class Read<T = unknown> {
+  /** Undefined until it is read. */
+  result: Row | null | { error: unknown } | undefined;
+  readonly ino: bigint;
+
+  constructor(readonly item: T & Item) {
+    const named: Item = item;
+    this.ino = typeof named === 'bigint' ? named : named.ino;
+  }
+
+  /** Only with `batchOnly`. */
+  get needsOpen(): boolean {
+    return this.result === undefined;
+  }
+
+  /** Null if the inode does not exist. @throws the error of reading it, which is never fatal */
+  get row(): Row | null {
+    const { result } = this;
+    if (result === null || result instanceof Row) return result;
+    throw result === undefined ? errnoError('ESTALE', `inode ${this.ino} has to be opened`)
+      : result.error;
+  }
+}
+
+/** @returns null when the inode does not exist */
+export async function withOpen<T>(volume: Volume, ino: bigint, task: (file: Inode) => Promise<T>):
+Promise<T | null> {
+  await using file = await volume.open(ino);
+  return file === null ? null : await task(file);
+}
+
+export const byIno = (a: { ino: bigint }, b: { ino: bigint }): number =>
+  (a.ino < b.ino ? -1 : a.ino > b.ino ? 1 : 0);
+
+/** One batch call, in inode order because neighbours share a lock. @returns the bytes read */
+async function describe({ volume }: RowDeps, reads: readonly Read[], o: ReadOptions):
+Promise<number> {
+  const sorted = [...reads].sort(byIno);
+  const states = await volume.batch?.describe(sorted.map(({ ino }) => ino),
+    Math.min(o.dataBytesMax ?? 0, BATCH_DATA_BYTES_MAX), { evenIfOpen: o.evenIfOpen === true });
+
+  let bytes = 0;
+  for (const [i, read] of sorted.entries()) {
+    const state = states?.[i] ?? null;
+    if (state === null) continue;
+    const row = new Row(read.ino, true, state);
+    bytes += row.bytes;
+    if (row.posix.type !== 'file' || o.extents?.(row) !== true) read.result = row;
+  }
+  return bytes;
+}
+
+/** @returns the bytes read */
+async function fill({ volume }: RowDeps, read: Read, o: ReadOptions): Promise<number> {
+  try {
+    const row = await withOpen(volume, read.ino, (file) => rowOf(volume, file, o));
+    read.result = row;
+    return row?.bytes ?? 0;
+  } catch (error) {
+    if (isFatal(error)) throw error;
+    read.result = { error };
+    return 0;
+  }
+}
+
+/** Opens the inodes that have no row yet, until `bytesMax` is passed. @returns the bytes read */
+async function fillAll(d: RowDeps, reads: readonly Read[], o: ReadOptions, bytesMax = Infinity):
+Promise<number> {
+  let bytes = 0;
+  const unread = o.batchOnly === true ? [] : reads.filter((read) => read.needsOpen);
+  await forEachLimit(unread, d.tuning.fileParallel, async (read) => {
+    if (bytes > bytesMax) return;
+    const readBytes = await fill(d, read, o);
+    bytes += readBytes;
+  });
+  return bytes;
+}
+
+/** Gives rows their paths. The option `paths` does that, unless a caller has to act in between. */
+export async function loadPaths(d: RowDeps, reads: readonly Read[], o: ReadOptions): Promise<void> {
+  const rows = new Map<Read, Row>();
+  const directories = new Map<bigint, Buffer | undefined>();
+  for (const read of reads) {
+    const row = read.result;
+    if (!(row instanceof Row) || (o.filesOnly === true && !isNamedFile(row.posix))) continue;
+    if (row.isAtomic) for (const { dirIno } of row.links) directories.set(dirIno, undefined);
+    rows.set(read, row);
+  }
+
+  directories.delete(ROOT_INO);
+  await forEachLimit([...directories.keys()], d.tuning.fileParallel, async (ino) => {
+    // Opening the files of this directory shows the error.
+    const [path] = await d.volume.paths(ino, 1).catch(ignoreUnlessFatal) ?? [];
+    directories.set(ino, path && Buffer.concat([path, SLASH]));
+  });
+
+  const pathOf = ({ dirIno, name }: Link): Buffer | undefined => {
+    const prefix = directories.get(dirIno);
+    return dirIno === ROOT_INO ? Buffer.from(name) : prefix && Buffer.concat([prefix, name]);
+  };
+  const stale: Read[] = [];
+  for (const [read, row] of rows) {
+    if (!row.isAtomic && o.paths === true) continue;
+    const paths = row.isAtomic ? row.links.map(pathOf) : [undefined];
+    if (paths.every((path) => path !== undefined)) {
+      row.paths = paths;
+    } else {
+      read.result = undefined;
+      stale.push(read);
+    }
+  }
+  await fillAll(d, stale, { ...o, paths: true });
+}
+
+/** Reads a prefix of `reads`, and removes it. */
+async function readPage<T>(d: RowDeps, reads: Read<T>[], o: ReadOptions, rowsMax: number):
+Promise<Read<T>[]> {
+  const page: Read<T>[] = [];
+  for (let bytes = 0; reads.length > 0 && page.length < rowsMax && bytes < PAGE_BYTES;) {
+    const some = reads.slice(0, Math.min(d.tuning.callInodes, rowsMax - page.length));
+    bytes += await describe(d, some, o);
+    bytes += await fillAll(d, some, o, PAGE_BYTES);
+
+    const end = o.batchOnly === true ? -1 : some.findIndex((read) => read.needsOpen);
+    page.push(...reads.splice(0, end < 0 ? some.length : end));
+    // The next page reads these again, so that its rows are not older than this one's.
+    if (end >= 0) for (const read of some.slice(end)) read.result = undefined;
+  }
+
+  if (o.paths === true) await loadPaths(d, page, o);
+  return page;
+}
+
+async function* pagesOf<T extends Item>(d: RowDeps, items: Items<T>, o: ReadOptions):
+AsyncGenerator<Read<T>[], void, undefined> {
+  const waiting: Read<T>[] = [];
+  let rowsMax = Math.min(FIRST_PAGE_ROWS, d.tuning.callInodes);
+  const next = async (): Promise<Read<T>[]> => {
+    const page = await readPage(d, waiting, o, rowsMax);
+    const calls = d.volume.batch === null ? 1 : PAGE_CALLS;
+    rowsMax = Math.min(4 * rowsMax, calls * d.tuning.callInodes);
+    return page;
+  };
+
+  for await (const some of Array.isArray(items) ? [items.flat() as T[]] : items) {
+    for (const item of Array.isArray(some) ? some : [some]) {
+      if (waiting.push(new Read<T>(item)) >= rowsMax) yield await next();
+    }
+  }
+  while (waiting.length > 0) yield await next();
+}
+
+/** The rows of the items' inodes. The next page is read while the caller works on this one. */
+export async function* rowPages<T extends Item>(d: RowDeps, items: Items<T>, o: ReadOptions = {}):
+AsyncGenerator<Read<T>[], void, undefined> {
+  const pages = pagesOf(d, items, o);
+  try {
+    for (let next = await pages.next(); next.done !== true;) {
+      const ahead = pages.next();
+      // The error is thrown when the page's turn comes.
+      ahead.catch(() => undefined);
+      yield next.value;
+      next = await ahead;
+    }
+  } finally {
+    // This waits for the page that is being read.
+    await pages.return();
+  }
+}
+
+/** `rowPages`, one by one. */
+export async function* readRows<T extends Item>(d: RowDeps, items: Items<T>, o: ReadOptions = {}):
+AsyncGenerator<Read<T>, void, undefined> {
+  for await (const page of rowPages(d, items, o)) yield* page;
+}
+
+/** For callers that learn their inodes one by one. Concurrent requests share a batch call. */
+export class RowLookup {
+  private readonly requests: Coalescer<bigint, Read>;
+
+  constructor(d: RowDeps, o: ReadOptions = {}) {
+    this.requests = new Coalescer(d.tuning.callInodes, async (inos) => {
+      const [waiting, reads] = [inos.map((ino) => new Read(ino)), [] as Read[]];
+      while (waiting.length > 0) reads.push(...await readPage(d, waiting, o, Infinity));
+      return reads;
+    });
+  }
+
+  /** @returns null when the inode does not exist */
+  async get(ino: bigint): Promise<Row | null> {
+    return (await this.requests.request(ino)).row;
+  }
+}
