@@ -21,13 +21,16 @@ import { ledgerPath } from '../state/ledger.js';
 import { isMountGone } from '../stop.js';
 import { typeOf } from '../volume/file_type.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
+import { withOpen } from '../volume/inode_batch.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
 import type { Known, Listed } from './children.js';
 import { LINKED_MAX } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
+import { decoded } from './earlier.js';
 import { InoSet, groupOf } from './ino_set.js';
+import type { JournalLine } from './journal.js';
 import type { InodeLine } from './line.js';
 import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
 import type { Deferred, ListLimits, ListerOptions, Listing } from './lister.js';
@@ -58,7 +61,7 @@ export interface CollectorOptions extends ListerOptions {
   /** The files of the manager, other than ledgers. They get no line. */
   ignored: ReadonlySet<number>;
   /** The lines of the journal. */
-  journal?: readonly InodeLine[];
+  journal?: readonly JournalLine[];
 }
 
 interface Directory {
@@ -91,8 +94,8 @@ export class Collector {
   isUnfinished = false;
   /** The groups of the inodes that got a line. */
   readonly groups = new Set<number>();
-  /** The line that each inode of the journal has got. */
-  readonly journalled = new Map<number, InodeLine | null>();
+  /** The line that each inode of the journal has got; empty if none. */
+  readonly journalled = new Map<number, string>();
   /** Some line is for an inode outside the manager's state. */
   hasUserLines = false;
   private readonly lister: Lister;
@@ -109,7 +112,7 @@ export class Collector {
 
   constructor(private readonly o: CollectorOptions) {
     this.lister = new Lister(o);
-    for (const { ino } of o.journal ?? []) this.journalled.set(ino, null);
+    for (const { ino } of o.journal ?? []) this.journalled.set(ino, '');
   }
 
   get isFull(): boolean {
@@ -147,9 +150,13 @@ export class Collector {
   /** Describes the inodes of the journal as they are now, or records that they are deleted. */
   async addJournalled(): Promise<void> {
     const { journal = [] } = this.o;
-    await this.add(journal.flatMap(({ ino, links }) => [ino, ...links.map(({ dir }) => dir)]));
+    await this.add(journal.map(({ ino }) => ino));
+    const deleted =
+      journal.filter(({ ino }) => this.vanished.has(ino)).flatMap(({ text }) => decoded(text) ?? []);
+    await this.add(deleted.flatMap(({ links }) => links.map(({ dir }) => dir)));
+
     this.removalsFromBytes = this.part.textBytes;
-    for (const { ino, links } of journal) {
+    for (const { ino, links } of deleted) {
       if (!this.vanished.has(ino)) continue;
       const late = links.find(({ dir }) => !this.vanished.has(dir) && this.lister.defers(dir));
       if (late !== undefined) {
@@ -242,9 +249,9 @@ export class Collector {
       }
       await this.enqueueLedgers(found.inode);
       this.record(found);
-      if (typeOf(found.inode) === 'directory' &&
-        (found.metaSeq >= this.o.cursor.seq || this.o.deferred.has(ino))) {
-        await this.lister.plan(ino, found.sizeBytes);
+      if (typeOf(found.inode) === 'directory' && found.stat !== null &&
+        (found.stat.metaSeq >= this.o.cursor.seq || this.o.deferred.has(ino))) {
+        await this.lister.plan(ino, found.stat);
         this.toList.push(ino);
       }
     } catch (e) {
@@ -272,7 +279,7 @@ export class Collector {
         { message: `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB` });
     }
     this.part.add(line);
-    if (this.journalled.has(inode.ino)) this.journalled.set(inode.ino, inode);
+    if (this.journalled.has(inode.ino)) this.journalled.set(inode.ino, line);
     this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
     for (const { dir, name } of inode.links) {
@@ -292,10 +299,12 @@ export class Collector {
 
   /** Lists a directory, and gives a line to the known children that it no longer has. */
   private async compare(dir: number): Promise<void> {
-    const { children, limits } = this.o;
+    const { children, limits, volume } = this.o;
     const directory = this.directory(dir);
     const isRequired = directory.removed.length > 0 || directory.isLinkedWithRemoval === true;
-    const listed = await this.withDirectory(dir, (open) => this.lister.list(open, isRequired));
+    const listed = await this.guarded(dir, async () => (!isRequired && await this.lister.isNew(dir)
+      ? null : withOpen(volume, BigInt(dir), (open) => this.lister.list(open, isRequired))));
+    // A later part finds a deleted directory in its parent.
     if (listed === null) return;
     const { known, listing, listing: { inos, after, end } } = listed;
     directory.listing = { inos, after, tail: end.size > limits.smallDirectoryBytes ? end : null };
@@ -306,7 +315,8 @@ export class Collector {
     if (directory.removed.length === 0) return;
     for (const other of await children.linkedWith(dir)) this.requireListing(other);
     const fromBytes = this.part.textBytes;
-    await this.withDirectory(dir, (open) => this.addSuccessors(open, known, listing));
+    await this.guarded(dir,
+      () => withOpen(volume, BigInt(dir), (open) => this.addSuccessors(open, known, listing)));
     // Successors have their own budget: removals that wait for a later part hold the cursor.
     this.successorBytes += this.part.textBytes - fromBytes;
     this.removalsFromBytes += this.part.textBytes - fromBytes;
@@ -324,14 +334,12 @@ export class Collector {
     return this.part.textBytes - fromBytes >= this.o.limits.textBytes;
   }
 
-  /** @returns null if it is unreadable, or deleted, which a later part finds in its parent */
-  private async withDirectory<T>(dir: number, use: (open: Inode) => Promise<T>):
-  Promise<T | null> {
+  /** @returns null if the inode is unreadable */
+  private async guarded<T>(ino: number, work: () => Promise<T>): Promise<T | null> {
     try {
-      await using open = await this.o.volume.open(BigInt(dir));
-      return open === null ? null : await use(open);
+      return await work();
     } catch (e) {
-      this.fail(dir, e);
+      this.fail(ino, e);
       return null;
     }
   }

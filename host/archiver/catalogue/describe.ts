@@ -79,10 +79,8 @@ async function holesOf(file: Inode, stat: InodeStat): Promise<Hole[]> {
 export interface Description {
   inode: InodeLine;
   line: string;
-  /** 0 for symlinks and special files. */
-  metaSeq: bigint;
-  /** For a directory, the sum of the lengths of its names. */
-  sizeBytes: number;
+  /** Null for symlinks and special files. */
+  stat: InodeStat | null;
 }
 
 /** @returns null if the inode does not exist or has no name */
@@ -102,7 +100,7 @@ Promise<Description | null> {
   const found = await readWhole(volume, file, options);
   if (found === null) return null;
   const { inode, line } = fitted(found.inode);
-  return { inode, line, metaSeq: found.metaSeq, sizeBytes: found.sizeBytes };
+  return { inode, line, stat: found.stat };
 }
 
 /** The inode may not fit into a line. @returns null if it has no name */
@@ -128,5 +126,5 @@ Promise<Omit<Description, 'line'> | null> {
   if (data !== null && data.offlineBlocks > 0 && recordsOf(inode).length === 0) {
     inode.unrecorded = true;
   }
-  return { inode, metaSeq: stat?.metaSeq ?? 0n, sizeBytes: stat?.size ?? 0 };
+  return { inode, stat };
 }

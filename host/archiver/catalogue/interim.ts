@@ -12,8 +12,10 @@
  *   - an interim part has one version of an inode and one inode for a name, with their ancestors
  *   - its stamp is unique, and is not before the last change of any of its files
  */
+import { ARC } from '../../observe/archive/stored.js';
 import { compareRecordIds } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
+import { decoded } from './earlier.js';
 import type { Batch } from './journal.js';
 import type { InodeLine, Link } from './line.js';
 import { currentRecord, hasData, recordsOf } from './records.js';
@@ -32,13 +34,27 @@ export interface Interim {
 
 const placeOf = ({ dir, name }: Link): string => `${dir}/${name.toString('latin1')}`;
 
+/**
+ * The usual case, without decoding: the lines have the same names and data version, and `now` has
+ * the record that the journalled line ends with. Setting the record has changed the ctime. JSON
+ * escapes the quotes in a string, so no name or value contains the texts that are searched for.
+ */
+function hasSameCopy(text: string, now: string): boolean {
+  const timesAt = text.indexOf(',"atime":');
+  const versionAt = text.indexOf(',"crtime":', timesAt);
+  const xattrsAt = text.indexOf(',"xattrs":', versionAt);
+  const recordAt = text.lastIndexOf(`["${ARC}`);
+  if (Math.min(timesAt, versionAt, xattrsAt, recordAt) < 0) return false;
+
+  return now.startsWith(text.slice(0, timesAt)) &&
+    now.includes(`${text.slice(versionAt, xattrsAt)},"xattrs":`, timesAt) &&
+    now.includes(text.slice(recordAt, text.indexOf(',', recordAt)), timesAt);
+}
+
 /** Whether a recovery from `now` returns the journalled inode, under the names that it had. */
-function isCoveredBy(line: InodeLine, now: InodeLine | null | undefined): boolean {
+function isCoveredBy(line: InodeLine, now: InodeLine | null): boolean {
   const places = new Set(now?.links.map(placeOf));
-  if (now == null || !line.links.every((link) => places.has(placeOf(link)))) return false;
-  // The usual case, without decoding: a journalled line ends with its new record.
-  const name = line.xattrs.at(-1)?.name;
-  if (now.version === line.version && now.xattrs.some((x) => name?.equals(x.name))) return true;
+  if (now === null || !line.links.every((link) => places.has(placeOf(link)))) return false;
   const [record] = recordsOf(line);
   if (record === undefined) return true;
   const shown = record.inconsistentMs !== undefined && hasData(now) ? recordsOf(now)[0]
@@ -47,16 +63,23 @@ function isCoveredBy(line: InodeLine, now: InodeLine | null | undefined): boolea
 }
 
 /** The files of a batch that the regular part lacks, and their ancestors. */
-function missedIn({ lines }: Batch, described: ReadonlyMap<number, InodeLine | null>): InodeLine[] {
-  const changed = new Set(lines.filter((line) => !isCoveredBy(line, described.get(line.ino))));
+function missedIn(batch: Batch, described: ReadonlyMap<number, string>): InodeLine[] {
+  const changed = new Set<number>();
+  for (const { ino, text } of batch.lines) {
+    const now = described.get(ino) ?? '';
+    const line = text === now || hasSameCopy(text, now) ? null : decoded(text);
+    if (line !== null && !isCoveredBy(line, decoded(now))) changed.add(ino);
+  }
   if (changed.size === 0) return [];
+
+  const lines = batch.lines.flatMap(({ text }) => decoded(text) ?? []);
   const byIno = new Map(lines.map((line) => [line.ino, line]));
   const missed = new Set<InodeLine>();
   for (const file of lines.filter((line) => typeOf(line) === 'file')) {
     // A set visits the members that are added during the loop.
     const path = new Set([file]);
     for (const { links } of path) for (const { dir } of links) path.add(byIno.get(dir) ?? file);
-    if ([...path].some((line) => changed.has(line))) for (const line of path) missed.add(line);
+    if ([...path].some(({ ino }) => changed.has(ino))) for (const line of path) missed.add(line);
   }
   return [...missed];
 }
@@ -68,8 +91,8 @@ function fits({ lines, places }: Interim, line: InodeLine): boolean {
 }
 
 /** @param described the lines that the regular part has for the inodes of the batches */
-export function planInterim(batches: readonly Batch[],
-  described: ReadonlyMap<number, InodeLine | null>): Interim[] {
+export function planInterim(batches: readonly Batch[], described: ReadonlyMap<number, string>):
+Interim[] {
   const parts: Interim[] = [];
   for (const batch of batches) {
     const [missed, { timeMs }] = [missedIn(batch, described), batch];

@@ -18,9 +18,8 @@ import { ON_JOURNAL } from '../state/xattrs.js';
 import { DAY_MS } from '../tuning.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import type { PartLimits } from './collector.js';
-import { decoded } from './earlier.js';
 import type { InodeLine } from './line.js';
-import { encodeLine } from './line.js';
+import { encodeLine, inoOfLine } from './line.js';
 
 const PAGE_BYTES = 60_000;
 const PAGE = /^(scoutfs\.hide\.arc\.copied\.(\d+)\.(\d+)\.\d+\.(\d+))\.\d+$/;
@@ -36,8 +35,14 @@ export interface BatchName {
   isWhole: boolean;
 }
 
+/** Few are ever decoded, because the next part usually has the same version of the inode. */
+export interface JournalLine {
+  ino: number;
+  text: string;
+}
+
 export interface Batch extends BatchName {
-  lines: InodeLine[];
+  lines: JournalLine[];
 }
 
 export async function storeBatch(volume: Volume, id: bigint, timeMs: number, sinceMs: number,
@@ -96,7 +101,8 @@ Promise<{ batches: Batch[]; more: boolean }> {
       return { batches, more: true };
     }
     const text = await readText(file, name);
-    const lines = text.split('\n').flatMap((line) => decoded(line) ?? []);
+    const lines = text.split('\n').map((line) => ({ ino: inoOfLine(line) ?? 0, text: line }))
+      .filter(({ ino }) => ino !== 0);
     if (lines.length === 0) await removeBatches(volume, [name]);
     else batches.push({ ...name, lines });
     inodes += lines.length;

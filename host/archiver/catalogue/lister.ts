@@ -8,10 +8,11 @@
  *
  * Invariants
  *   - an outdated listing is harmless, because each child that it lacks is looked up
+ *   - a new directory has no known children to lose, so it needs no listing (`isNew`)
  *   - a directory stays deferred until a part has used a listing that matches its present size
  */
 import { isMountGone } from '../stop.js';
-import type { DirEntry, Inode, Position, Volume } from '../volume/volume.js';
+import type { DirEntry, Inode, InodeStat, Position, Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';
 import { InoSet, InoSetBuilder } from './ino_set.js';
@@ -117,7 +118,7 @@ Promise<Listing | null> {
 export class Lister {
   /** After this part. */
   readonly deferred: Map<number, bigint>;
-  private readonly sizes = new Map<number, number>();
+  private readonly stats = new Map<number, Pick<InodeStat, 'size' | 'dataSeq'>>();
   private plannedBytes = 0;
   private listedBytes = 0;
 
@@ -130,18 +131,34 @@ export class Lister {
   }
 
   /** Estimates the work for a directory that will be listed. */
-  async plan(dir: number, sizeBytes: number): Promise<void> {
+  async plan(dir: number, { size: sizeBytes, dataSeq }: InodeStat): Promise<void> {
     const { children, limits } = this.o;
-    this.sizes.set(dir, sizeBytes);
+    this.stats.set(dir, { size: sizeBytes, dataSeq });
     if (this.deferred.has(dir)) return;
     const tail = sizeBytes > limits.smallDirectoryBytes ? (await children.peek(dir)).tail : null;
     if (tail !== null && tail.size <= sizeBytes) this.plannedBytes += sizeBytes - tail.size;
     else if (sizeBytes <= limits.listedBytes) this.plannedBytes += sizeBytes;
   }
 
+  /**
+   * Whether a small directory was created after the cursor, and has no known children. All its
+   * children are then among the changes, and become known with their lines. An older directory is
+   * listed even without known children, because the listing restores a set that was lost.
+   */
+  async isNew(dir: number): Promise<boolean> {
+    const [{ children, cursor, deferred, limits }, stat] = [this.o, this.stats.get(dir)];
+    // A directory keeps the data seq of its creation.
+    if (stat === undefined || stat.dataSeq <= cursor.seq) return false;
+    // A larger one needs the tail of a listing, from which the next one continues.
+    if (stat.size > limits.smallDirectoryBytes || deferred.has(dir)) return false;
+
+    const { inos, isPartial } = await children.peek(dir);
+    return inos.isEmpty && !isPartial;
+  }
+
   /** Defers a directory if a whole listing is too much. @returns whether it is deferred */
   defers(dir: number): boolean {
-    const [{ limits, prepared }, sizeBytes] = [this.o, this.sizes.get(dir) ?? 0];
+    const [{ limits, prepared }, sizeBytes] = [this.o, this.stats.get(dir)?.size ?? 0];
     if (prepared?.has(dir) === true) return false;
     // `isFull` is an estimate, and ends a part only after a batch of inodes.
     const limitBytes = this.listedBytes > 2 * limits.listedBytes

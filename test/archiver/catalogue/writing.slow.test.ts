@@ -294,6 +294,48 @@ t.test('a deletion is found in a directory whose children are in pages', async (
   t.strictSame(await w.catalogued(), w.names());
 });
 
+t.test('a new small directory is not listed, and its deletions are still found', async (t) => {
+  const w = await World.create(1);
+  await w.write();
+  const dir = w.mount.mkdir('new');
+  for (const name of ['a', 'b']) w.mount.create(`new/${name}`);
+
+  const volume = w.mount.volume();
+  const [open, listed] = [volume.open.bind(volume), new Set<bigint>()];
+  volume.open = async (ino) => {
+    const file = await open(ino);
+    if (file === null) return null;
+    const entries = file.entries.bind(file);
+    return Object.assign(file, { entries(from?: bigint) {
+      listed.add(ino);
+      return entries(from);
+    } });
+  };
+  await w.write({ volume });
+  t.strictSame([listed.has(1n), listed.has(dir.ino)], [true, false]);
+
+  w.mount.unlink('new/a');
+  await w.write();
+  t.strictSame(await w.catalogued(), w.names());
+});
+
+t.test('the next listing restores a lost set of known children', async (t) => {
+  const w = await World.create(1);
+  await w.write();
+  const dir = w.mount.mkdir('old');
+  w.mount.create('old/a');
+  await w.write();
+
+  await using file = await w.mount.volume().openPath(`${STATE_DIR}/children`) as Inode;
+  await new Children(file, w.deps().random).update(Number(dir.ino), () => InoSet.EMPTY, null);
+  w.mount.create('old/b');
+  await w.write();
+
+  w.mount.unlink('old/a');
+  await w.write();
+  t.strictSame(await w.catalogued(), w.names());
+});
+
 t.test('a directory with scattered inode numbers spans several xattrs', async (t) => {
   const w = await World.create(1);
   const file = await w.deps().volume.openPath(`${STATE_DIR}/children`);
