@@ -19,20 +19,19 @@ import { forEachLimit } from '../../util/async.js';
 import { isBusy } from '../state/busy.js';
 import { ledgerPath } from '../state/ledger.js';
 import { isMountGone } from '../stop.js';
-import { typeOf } from '../volume/file_type.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
-import { withOpen } from '../volume/inode_batch.js';
+import type { Read, RowDeps } from '../volume/row_pages.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
 import { STATE_DIR } from '../volume/state_paths.js';
-import type { Inode } from '../volume/volume.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
 import type { Known, Listed } from './children.js';
 import { LINKED_MAX } from './children.js';
 import type { Description } from './describe.js';
-import { describe } from './describe.js';
+import { LINE_PARTS, describeRow, unlessDeleted } from './describe.js';
 import { decoded } from './earlier.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { JournalLine } from './journal.js';
 import type { InodeLine } from './line.js';
-import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
+import { LINE_BYTES_MAX, ROOT_INO, encodeLine, fitsLine } from './line.js';
 import type { Deferred, ListLimits, ListerOptions, Listing } from './lister.js';
 import { Lister, SUCCESSORS_MAX, ageOf, mayBeSuccessor } from './lister.js';
 import { PartBuilder } from './part.js';
@@ -55,8 +54,7 @@ export const PART_LIMITS: PartLimits = {
   smallDirectoryBytes: 4096, listedBytes: 2 << 20,
 };
 
-export interface CollectorOptions extends ListerOptions {
-  batch: InodeBatch;
+export interface CollectorOptions extends ListerOptions, RowDeps {
   limits: PartLimits;
   /** The files of the manager, other than ledgers. They get no line. */
   ignored: ReadonlySet<number>;
@@ -80,7 +78,21 @@ interface Directory {
   linked?: Set<number>;
 }
 
+/** An inode of a page. */
+interface Visit {
+  ino: number;
+  /** Null if it is deleted or unreadable. */
+  found: Description | null;
+  /** Of a directory. */
+  stat: InodeStat | null;
+  containers: bigint[];
+  failure?: { error: unknown };
+}
+
 const nameKey = (ino: number | bigint, name: Buffer): string => `${ino}/${name.toString('latin1')}`;
+
+const isOfOneInode = (e: unknown): boolean =>
+  e instanceof ScoutfsError && !isMountGone(e) && e.code !== 'ASSERT';
 
 export class Collector {
   readonly part = new PartBuilder();
@@ -100,11 +112,13 @@ export class Collector {
   hasUserLines = false;
   private readonly lister: Lister;
   private readonly seen = new Set<number>();
-  private readonly ledgers = new Map<bigint, Promise<void>>();
+  /** The inode of each container's ledger; null if it has none. */
+  private readonly ledgers = new Map<bigint, number | null>();
   private readonly directories = new Map<number, Directory>();
   /** Seen, found deleted, and not yet recorded. */
   private readonly vanished = new Set<number>();
   private readonly queue: number[] = [];
+  private readonly toPlan = new Map<number, InodeStat>();
   private readonly toList: number[] = [];
   private removals = 0;
   private removalsFromBytes = 0;
@@ -142,6 +156,26 @@ export class Collector {
     await this.drain();
   }
 
+  /** As `add`, but it stops before an inode once `isFull`. @returns how many it has taken */
+  async addUntil(inos: readonly number[], isFull: () => boolean): Promise<number> {
+    if (isFull()) return 0;
+
+    const unseen = inos.filter((ino) => this.isUnseen(ino)).map(BigInt);
+    for await (const page of rowPages(this.o, unseen, LINE_PARTS)) {
+      for (const visit of await this.describePage(page)) {
+        if (!this.isUnseen(visit.ino)) continue;
+        if (isFull()) {
+          await this.drain();
+          return inos.indexOf(visit.ino);
+        }
+        this.seen.add(visit.ino);
+        this.enter(visit);
+      }
+      await this.drain();
+    }
+    return inos.length;
+  }
+
   /** Describes the directories whose listings were prepared. */
   addPrepared(): Promise<void> {
     return this.add([...this.o.prepared?.keys() ?? []]);
@@ -170,10 +204,14 @@ export class Collector {
 
   /** Makes this an interim part: lines of the journal, with the ledgers that they need. */
   async addInterim(lines: Iterable<InodeLine>): Promise<void> {
+    const containers: bigint[] = [];
     for (const line of lines) {
       this.part.add(encodeLine(line));
-      await this.enqueueLedgers(line).catch((e: unknown) => { this.fail(line.ino, e); });
+      containers.push(...containersOf(line));
     }
+
+    await this.findLedgers(containers);
+    this.enqueueLedgers(containers);
     await this.add([ROOT_INO]);
   }
 
@@ -222,74 +260,119 @@ export class Collector {
     return directory;
   }
 
+  private isUnseen(ino: number): boolean {
+    return !this.seen.has(ino) && !this.o.ignored.has(ino);
+  }
+
   private enqueue(ino: number): void {
-    if (this.seen.has(ino) || this.o.ignored.has(ino)) return;
+    if (!this.isUnseen(ino)) return;
     this.seen.add(ino);
     this.queue.push(ino);
   }
 
   private async drain(): Promise<void> {
-    while (this.queue.length > 0) {
-      await forEachLimit(this.queue.splice(0), this.o.batch.parallel, (ino) => this.visit(ino));
+    while (this.queue.length > 0) await this.visit(this.queue.splice(0));
+
+    for (const [dir, stat] of this.toPlan) {
+      await this.guarded(dir, async () => {
+        await this.lister.plan(dir, stat);
+        this.toList.push(dir);
+      });
     }
+    this.toPlan.clear();
   }
 
   private fail(ino: number, e: unknown): void {
-    if (isMountGone(e) || !(e instanceof ScoutfsError) || e.code === 'ASSERT') throw e;
+    if (!isOfOneInode(e)) throw e;
     if (isBusy(e)) this.busy.add(ino);
     else this.failed.set(ino, asScoutfsError(e).message);
   }
 
-  private async visit(ino: number): Promise<void> {
-    try {
-      const found = await describe(this.o.batch, ino);
-      if (found === null) {
-        this.vanished.add(ino);
-        return;
-      }
-      await this.enqueueLedgers(found.inode);
-      this.record(found);
-      if (typeOf(found.inode) === 'directory' && found.stat !== null &&
-        (found.stat.metaSeq >= this.o.cursor.seq || this.o.deferred.has(ino))) {
-        await this.lister.plan(ino, found.stat);
-        this.toList.push(ino);
-      }
-    } catch (e) {
-      this.fail(ino, e);
+  private async visit(inos: readonly number[]): Promise<void> {
+    for await (const page of rowPages(this.o, inos.map(BigInt), LINE_PARTS)) {
+      for (const visit of await this.describePage(page)) this.enter(visit);
     }
   }
 
-  private async enqueueLedgers(inode: InodeLine): Promise<void> {
-    for (const container of containersOf(inode)) {
-      const lookup = this.ledgers.get(container) ?? this.o.batch.single(async () => {
+  private async describePage(page: readonly Read[]): Promise<Visit[]> {
+    const visits: Visit[] = [];
+    for (const read of page) {
+      const visit: Visit = { ino: Number(read.ino), found: null, stat: null, containers: [] };
+      visits.push(visit);
+      try {
+        const { row } = read;
+        visit.found = describeRow(row);
+        if (row?.posix.type === 'directory') visit.stat = row.stat;
+        if (visit.found !== null) visit.containers = containersOf(visit.found.inode);
+      } catch (e) {
+        await unlessDeleted(this.o.volume, read.ino, e)
+          .catch((error: unknown) => { visit.failure = { error }; });
+      }
+    }
+
+    const errors = await this.findLedgers(visits.flatMap(({ containers }) => containers));
+    for (const visit of errors.size === 0 ? [] : visits) {
+      const container = visit.containers.find((each) => errors.has(each));
+      if (container !== undefined) visit.failure = { error: errors.get(container) };
+    }
+    return visits;
+  }
+
+  /** @returns the errors of the lookups that have failed */
+  private async findLedgers(containers: readonly bigint[]): Promise<Map<bigint, unknown>> {
+    const errors = new Map<bigint, unknown>();
+    const unknown = [...new Set(containers)].filter((container) => !this.ledgers.has(container));
+    await forEachLimit(unknown, this.o.tuning.fileParallel, async (container) => {
+      try {
         await using ledger = await this.o.volume.openPath(ledgerPath(container));
-        if (ledger !== null) this.enqueue(Number(ledger.ino));
-      }).catch((e: unknown) => {
-        this.ledgers.delete(container);
-        throw e;
-      });
-      this.ledgers.set(container, lookup);
-      await lookup;
+        this.ledgers.set(container, ledger && Number(ledger.ino));
+      } catch (e) {
+        if (!isOfOneInode(e)) throw e;
+        errors.set(container, e);
+      }
+    });
+    return errors;
+  }
+
+  private enqueueLedgers(containers: readonly bigint[]): void {
+    for (const container of containers) {
+      const ino = this.ledgers.get(container) ?? null;
+      if (ino !== null) this.enqueue(ino);
+    }
+  }
+
+  private enter({ ino, found, stat, containers, failure }: Visit): void {
+    if (failure !== undefined) {
+      this.fail(ino, failure.error);
+    } else if (found === null) {
+      this.vanished.add(ino);
+    } else if (!fitsLine(found.line)) {
+      this.failed.set(ino, `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB`);
+    } else {
+      this.enqueueLedgers(containers);
+      this.record(found);
+      if (stat !== null && (stat.metaSeq >= this.o.cursor.seq || this.o.deferred.has(ino))) {
+        this.toPlan.set(ino, stat);
+      }
     }
   }
 
   private record({ inode, line }: Description): void {
-    if (Buffer.byteLength(line) > LINE_BYTES_MAX) {
-      throw new ScoutfsError('TOO_LARGE', 'E2BIG',
-        { message: `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB` });
-    }
     this.part.add(line);
     if (this.journalled.has(inode.ino)) this.journalled.set(inode.ino, line);
     this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
     for (const { dir, name } of inode.links) {
-      this.directory(dir).added.push(inode.ino);
-      this.directory(dir).names.add(nameKey(inode.ino, name));
+      const { added, names } = this.directory(dir);
+      added.push(inode.ino);
+      names.add(nameKey(inode.ino, name));
       this.hasUserLines ||= dir === ROOT_INO && name.toString() !== STATE_DIR;
       this.enqueue(dir);
     }
+    if (inode.links.length < 2) return;
+
     const dirs = inode.links.slice(0, LINKED_MAX).map(({ dir }) => dir);
-    for (const dir of dirs.length > 1 ? dirs : []) {
+    for (const dir of dirs) {
       for (const other of dirs.filter((each) => each !== dir)) {
         const linked = this.directory(dir).linked ??= new Set();
         if (linked.size < LINKED_MAX) linked.add(other);
@@ -371,7 +454,7 @@ export class Collector {
         if (age === 'listed') break;
         if (age === 'described') continue;
         for (const set of [visited, this.seen]) set.add(Number(ino));
-        await this.visit(Number(ino));
+        await this.visit([Number(ino)]);
         isReplacedAgain ||= !names.has(nameKey(ino, name));
       }
       if (!isReplacedAgain) return;
@@ -398,9 +481,9 @@ export class Collector {
 
   /** Gives an inode that has left a directory its line. @returns false if that must wait */
   private async resolve(ino: number, mayWait = true): Promise<boolean> {
-    if (!this.seen.has(ino) && !this.o.ignored.has(ino)) {
+    if (this.isUnseen(ino)) {
       this.seen.add(ino);
-      await this.visit(ino);
+      await this.visit([ino]);
     }
     if (this.vanished.delete(ino)) {
       // These lines name the deleted directory, so no later part would correct them.

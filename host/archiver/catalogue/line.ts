@@ -104,6 +104,11 @@ export function encodeLine(line: InodeLine | Tombstone): string {
   });
 }
 
+/** A UTF-16 unit takes at most 3 bytes, so a short line needs no count. */
+export function fitsLine(text: string): boolean {
+  return 3 * text.length <= LINE_BYTES_MAX || Buffer.byteLength(text) <= LINE_BYTES_MAX;
+}
+
 function invalid(field: string): ScoutfsError {
   return new ScoutfsError('BAD_CATALOGUE', 'EIO', { message: `invalid ${field}` });
 }

@@ -14,7 +14,7 @@ import type { Clock } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
-import { hasMoreThan } from '../../util/async.js';
+import { hasMoreThan, inBatches } from '../../util/async.js';
 import { markBusy } from '../state/busy.js';
 import { ALL_SHARES, Cursor, START, endOf } from '../state/cursor.js';
 import { ledgerIds } from '../state/ledger.js';
@@ -31,7 +31,10 @@ import { ROOT_INO } from './line.js';
 import type { CatalogueState } from './state.js';
 import { StateFiles, changesCursor, firstNeeded } from './state.js';
 
-export const BATCH_INODES = 256;
+/** Inode numbers that are handed to the collector together. */
+const BATCH_INODES = 8192;
+/** A base advances by so many inodes even in a part that its changes have filled. */
+const SLICE_INODES_MIN = 256;
 /** The inode number of a scan that has passed all inodes. */
 const SCANNED = Number.MAX_SAFE_INTEGER;
 /** More would not fit into the state's xattr. */
@@ -70,7 +73,7 @@ interface Walk {
   volume: Volume;
   collector: Collector;
   batchInodes: number;
-  isFull(): boolean;
+  isFull: () => boolean;
 }
 
 /** For `init`: no file has a record yet, so no part, release or stage waits for the older ones. */
@@ -100,14 +103,12 @@ export function baseProgress({ base, scan, groups, cursor, sinceInit }: Catalogu
 }
 
 async function walkIndex(w: Walk, from: Position, lastSeq: bigint): Promise<Position> {
-  let batch: number[] = [];
-  for await (const position of w.volume.inodes(from, lastSeq)) {
-    if (batch.push(Number(position.ino)) < w.batchInodes) continue;
-    await w.collector.add(batch);
-    if (w.isFull()) return position;
-    batch = [];
+  let last = from;
+  for await (const batch of inBatches(w.volume.inodes(from, lastSeq), w.batchInodes)) {
+    const taken = await w.collector.addUntil(batch.map(({ ino }) => Number(ino)), w.isFull);
+    last = batch[taken - 1] ?? last;
+    if (taken < batch.length) return last;
   }
-  await w.collector.add(batch);
   return lastSeq < from.seq ? from : endOf(lastSeq);
 }
 
@@ -117,15 +118,15 @@ async function walkIndex(w: Walk, from: Position, lastSeq: bigint): Promise<Posi
  */
 async function walkNumbers(w: Walk, from: number, groups: InoSet, groupsMax: number):
 Promise<number> {
-  let [groupCount, batchCount] = [0, 0];
+  let groupCount = 0;
   for (const group of groups.from(groupOf(from))) {
     const ino = Math.max(from, firstOfGroup(group));
     if (groupCount++ >= groupsMax) return ino;
     const inos = (await w.volume.allocatedInos(BigInt(ino))).map(Number);
     for (let at = 0; at < inos.length; at += w.batchInodes) {
-      // At least one batch, so that the scan advances however many changes there are.
-      if (batchCount++ > 0 && w.isFull()) return inos[at] ?? ino;
-      await w.collector.add(inos.slice(at, at + w.batchInodes));
+      const batch = inos.slice(at, at + w.batchInodes);
+      const next = batch[await w.collector.addUntil(batch, w.isFull)];
+      if (next !== undefined) return next;
     }
   }
   return SCANNED;
@@ -149,8 +150,10 @@ Promise<Pick<CatalogueState, 'cursor' | 'sinceInit'> & { ino: number }> {
   const [{ collector }, { base, scan, groups, sinceInit }] = [w, state];
   const [inodesMax, directoriesMax] =
     [collector.inodeCount + inodes, collector.directoryCount + SLICE_DIRECTORIES_MAX];
-  const slice = { ...w, batchInodes: Math.min(w.batchInodes, inodes), isFull: () => w.isFull() ||
-    collector.inodeCount >= inodesMax || collector.directoryCount >= directoriesMax };
+  const inodesMin = collector.inodeCount + Math.min(w.batchInodes, inodes, SLICE_INODES_MIN);
+  const isFull = (): boolean => collector.inodeCount >= inodesMin &&
+    (w.isFull() || collector.inodeCount >= inodesMax || collector.directoryCount >= directoriesMax);
+  const slice = { ...w, batchInodes: Math.min(w.batchInodes, inodes), isFull };
   if (base !== null) {
     const ino = await walkNumbers(slice, scan?.ino ?? 1, groups, inodes);
     return { cursor: changes, sinceInit, ino };
@@ -174,10 +177,10 @@ Promise<Pick<CatalogueState, 'failed' | 'groups' | 'incomplete' | 'deferred'>> {
       `catalogue: ${failed.length} inodes cannot be read; run 'scoutfs doctor'` });
   }
   const groups = state.groups.union(InoSet.of([...collector.groups])).coarsened(GROUP_RUNS_MAX);
-  const linesWith = (isIncomplete: boolean): InoSet =>
-    InoSet.of([...collector.described].flatMap(([each, is]) => (is === isIncomplete ? each : [])));
+  const [whole, partial]: [number[], number[]] = [[], []];
+  for (const [ino, isIncomplete] of collector.described) (isIncomplete ? partial : whole).push(ino);
   const incomplete =
-    state.incomplete.minus(linesWith(false)).union(linesWith(true)).coarsened(GROUP_RUNS_MAX);
+    state.incomplete.minus(InoSet.of(whole)).union(InoSet.of(partial)).coarsened(GROUP_RUNS_MAX);
   return { failed, groups, incomplete, deferred: collector.deferred };
 }
 

@@ -30,7 +30,7 @@ import { recordElapsed } from '../state/elapsed.js';
 import type { Timeline } from '../state/tenure.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { DEFAULT_TUNING } from '../tuning.js';
 import { QUARANTINE_NAME, SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { INO_MAX } from '../volume/volume.js';
@@ -50,7 +50,7 @@ import { readReplica } from './part_store.js';
 import type { PresentRules } from './quota_record.js';
 import { lastingRecord, presentRules } from './quota_record.js';
 import type { Background } from './scan.js';
-import { BATCH_INODES, collect } from './scan.js';
+import { collect } from './scan.js';
 import type { CatalogueState, StateFiles } from './state.js';
 import { changesCursor, coveredSeq, firstNeeded, openStateFile } from './state.js';
 import type { WriterQueue } from './writer_queue.js';
@@ -59,7 +59,8 @@ import type { WriterQueue } from './writer_queue.js';
 const PREPARED_REMOVALS_MAX = 10_000;
 /** With more, a header names the root instead. An index footer repeats the headers of its parts. */
 const HEADER_DEFERRED_MAX = 16;
-const BATCH_TUNING = { fileParallel: 4, callInodes: BATCH_INODES / 4, smallBytes: 0 };
+/** The row of an open inode can be as large as a line, so few are read at once. */
+const TUNING = { ...DEFAULT_TUNING, fileParallel: 4 };
 
 export interface CatalogueDeps extends BaseSchedule {
   /** Gets a line for each expired part that is deleted. */
@@ -282,7 +283,7 @@ Promise<PartOutcome> {
   const children = new Children(childrenFile, d.random);
   const firstKnown = await children.firstPart(state.next);
   const options: CollectorOptions = {
-    volume: d.volume, batch: new InodeBatch({ volume: d.volume, tuning: BATCH_TUNING }), children,
+    volume: d.volume, tuning: TUNING, children,
     limits: { ...PART_LIMITS, ...prepared && { removals: PREPARED_REMOVALS_MAX }, ...d.limits },
     cursor: changesCursor(state), deferred: state.deferred, prepared,
     ignored: await managerFiles(d.volume),

@@ -9,7 +9,7 @@
  *   - memory holds at most `LISTED_MAX` names for each directory of the current path
  */
 import { mapAhead } from '../../util/async.js';
-import { describeOpen } from '../catalogue/describe.js';
+import { HOLELESS_PARTS, describeOpen } from '../catalogue/describe.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { isUncopied, xattrMap } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
@@ -123,7 +123,7 @@ async function hasInode(batch: InodeBatch, inode: InodeLine): Promise<boolean> {
     if (!hasType(file.posix.mode, inode)) return false;
     if (typeOf(inode) === 'file' && file.posix.mtimeNs < inode.mtime) return false;
 
-    const own = await describeOpen(batch.volume, file, { omitsHoles: true });
+    const own = await describeOpen(batch.volume, file, HOLELESS_PARTS);
     return own?.inode.crtime === inode.crtime;
   }) ?? false;
 }

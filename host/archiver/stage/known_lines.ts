@@ -9,7 +9,7 @@
 import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
 import { Gate, forEachLimit } from '../../util/async.js';
-import { describeOpen } from '../catalogue/describe.js';
+import { HOLELESS_PARTS, describeOpen } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
