@@ -9,7 +9,7 @@
 import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
 import { Gate, forEachLimit } from '../../util/async.js';
-import { HOLELESS_PARTS, describeOpen } from '../catalogue/describe.js';
+import { HOLELESS_PARTS, LINE_PARTS, describeOpen } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -96,7 +96,7 @@ export class KnownLines {
     // The number of blocks stands for the holes of a huge file, which take long to list.
     const omitsHoles = file.posix.size > ctx.tuning.segmentBytes &&
       isHuge(await file.stat(), ctx.tuning);
-    const found = await describeOpen(ctx.volume, file, { omitsHoles });
+    const found = await describeOpen(ctx.volume, file, omitsHoles ? HOLELESS_PARTS : LINE_PARTS);
     const { metaSeq, onlineBlocks, offlineBlocks } = await file.stat();
     if (found === null || found.inode.incomplete === true) return metaSeq;
     const digest = createHash('sha256').update(encodeLine({ ...found.inode, atime: 0n }))
