@@ -11,7 +11,7 @@
  */
 import { XATTR_INDX_ZONE, XATTR_MAX_TOTL_U64, XATTR_TOTL_ZONE } from '../core/constants.js';
 import type { WideKey } from '../core/items.js';
-import { U64_MAX } from '../util/bytes.js';
+import { TWO32, U64_MAX } from '../util/bytes.js';
 
 const PREFIX = Buffer.from('scoutfs.');
 const TAG_BYTES = 5;
@@ -29,13 +29,18 @@ export interface XattrTags {
 }
 
 type Tag = keyof XattrTags;
-const WORDS: readonly (readonly [Tag, Buffer])[] =
-  (['hide', 'indx', 'srch', 'totl'] as const).map((tag) => [tag, Buffer.from(`${tag}.`)]);
+const WORDS = (['hide', 'indx', 'srch', 'totl'] as const)
+  .map((tag) => ({ tag, word: Buffer.from(`${tag}.`) }));
 
 export function startsWith(name: Uint8Array, at: number, word: Uint8Array): boolean {
   if (at + word.length > name.length) return false;
   for (let i = 0; i < word.length; i++) if (name[at + i] !== word[i]) return false;
   return true;
+}
+
+function tagAt(name: Uint8Array, at: number): Tag | null {
+  for (const { tag, word } of WORDS) if (startsWith(name, at, word)) return tag;
+  return null;
 }
 
 /** @returns the name's tags, or null if the name is malformed (EINVAL) */
@@ -44,10 +49,10 @@ export function parseTags(name: Uint8Array): XattrTags | null {
   if (name.length < TAGGED_MIN_BYTES || !startsWith(name, 0, PREFIX)) return tags;
   let found = false;
   for (let at = PREFIX.length; ; at += TAG_BYTES) {
-    const hit = WORDS.find(([, word]) => startsWith(name, at, word));
-    if (hit === undefined) return found ? tags : null;
-    if (tags[hit[0]]) return null;
-    tags[hit[0]] = true;
+    const tag = tagAt(name, at);
+    if (tag === null) return found ? tags : null;
+    if (tags[tag]) return null;
+    tags[tag] = true;
     found = true;
   }
 }
@@ -58,28 +63,31 @@ export function isTagged(tags: XattrTags): boolean {
 }
 
 /** A number of 1..23 bytes: 0x hexadecimal, leading 0 octal, else decimal. A NUL ends it. */
-export function parseNumber(bytes: Uint8Array): bigint | null {
-  if (bytes.length < 1 || bytes.length > XATTR_MAX_TOTL_U64) return null;
-  const nul = bytes.indexOf(0);
-  const text = nul < 0 ? bytes : bytes.subarray(0, nul);
-  let base = 10;
-  let at = 0;
-  if (text[0] === ZERO) {
-    base = 8;
-    const x = (text[1] ?? 0) | 0x20;
-    if (x === 0x78 && digit(text[2] ?? 0) < 16) {
-      base = 16;
-      at = 2;
-    }
+export function parseNumber(bytes: Uint8Array, from = 0, to = bytes.length): bigint | null {
+  if (to <= from || to - from > XATTR_MAX_TOTL_U64) return null;
+  let end = from;
+  while (end < to && bytes[end] !== 0) end += 1;
+
+  let base = bytes[from] === ZERO ? 8 : 10;
+  let at = from;
+  if (base === 8 && end - from > 2 && ((bytes[from + 1] ?? 0) | 0x20) === 0x78) {
+    base = 16;
+    at += 2;
   }
-  if (at === text.length) return null;
-  let n = 0n;
-  for (; at < text.length; at++) {
-    const d = digit(text[at] ?? 0);
+  if (at === end) return null;
+
+  // Two halves of 32 bits, because each step with a bigint would allocate.
+  let high = 0;
+  let low = 0;
+  for (; at < end; at++) {
+    const d = digit(bytes[at] ?? 0);
     if (d >= base) return null;
-    n = n * BigInt(base) + BigInt(d);
+    const sum = low * base + d;
+    low = sum >>> 0;
+    high = high * base + (sum - low) / TWO32;
   }
-  return n > U64_MAX ? null : n;
+  if (high >= TWO32) return null;
+  return high === 0 ? BigInt(low) : (BigInt(high) << 32n) | BigInt(low);
 }
 
 /** Value of a hexadecimal digit, 255 for any other byte. */
@@ -96,7 +104,7 @@ function lastNumbers(name: Uint8Array, nr: number): bigint[] | null {
   while (out.length < nr) {
     const dot = name.lastIndexOf(DOT, end - 1);
     if (end < 1 || dot < 0) return null;
-    const n = parseNumber(name.subarray(dot + 1, end));
+    const n = parseNumber(name, dot + 1, end);
     if (n === null) return null;
     out.unshift(n);
     end = dot;
