@@ -14,9 +14,9 @@ import { NAME_LEN, XATTR_MAX_NAME_LEN } from '../core/format.js';
 import type { XattrRecord } from '../fs/batch/format.js';
 import {
   BATCH_BUFFER_BYTES_MAX, BATCH_CHANGES_MAX, BATCH_DATA_BYTES_MAX, BATCH_INODES_MAX,
-  BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, CREATED, DESCRIBED_DATA, DESCRIBED_PREALLOC,
-  DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D, EXPECT_CTIME,
-  EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, NEW_FILE, NEW_OFFLINE, NEW_RETENTION,
+  BATCH_INODES_PORTABLE, BATCH_LINKS_BYTES_MAX, BATCH_XATTRS_BYTES_MAX, CREATED, DESCRIBED_DATA,
+  DESCRIBED_PREALLOC, DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIBE_REFUSE_OPEN, DESCRIPTION as D,
+  EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, NEW_FILE, NEW_OFFLINE, NEW_RETENTION,
   RELEASE_REFUSE_WRITERS, REQUEST, RESULT, XATTR_CREATES, XATTR_HAS_DATA_SEQ, XATTR_IS_HIDDEN,
   XATTR_REMOVES, getTimeNs, getXattrs, padded, putXattr, xattrBytes,
 } from '../fs/batch/format.js';
@@ -139,7 +139,7 @@ interface Entry {
   bodyBytes: number;
   /** The status of a request that cannot be encoded, and is not sent. */
   refusal: ErrnoName | null;
-  keepsCtime?: boolean;
+  keepsCtime: boolean;
 }
 
 /** Receives a result, which starts at `at`. */
@@ -158,6 +158,7 @@ const LINK = Dirent.fields;
 export class Batches {
   /** The daemon cannot access this process's memory. */
   private isCarried = false;
+  private inodesMax = BATCH_INODES_MAX;
 
   constructor(private readonly call: BatchCall) {}
 
@@ -215,12 +216,18 @@ export class Batches {
     receive: Receive): Promise<void> {
     for (let done = 0; done < entries.length;) {
       const { isCarried } = this;
-      const next = entries.slice(done, done + (isCarried ? CARRIED_INODES_MAX : BATCH_INODES_MAX));
+      const next = entries.slice(done, done + (isCarried ? CARRIED_INODES_MAX : this.inodesMax));
       try {
         done += await this.send(name, next, fields, receive);
       } catch (e) {
+        const { errno } = asScoutfsError(e);
+        if (errno === 'EINVAL' && next.length > BATCH_INODES_PORTABLE) {
+          this.inodesMax = BATCH_INODES_PORTABLE;
+          continue;
+        }
+
         // After EPERM the transport retries through CARRY, where larger buffers give EFAULT.
-        if (isCarried || asScoutfsError(e).errno !== 'EFAULT') throw e;
+        if (isCarried || errno !== 'EFAULT') throw e;
         this.isCarried = true;
       }
     }
@@ -262,24 +269,26 @@ export class Batches {
   }
 }
 
-const isU64 = (n = 0n): boolean => BigInt.asUintN(64, n) === n;
+const isU64 = (n?: bigint): boolean => n === undefined || BigInt.asUintN(64, n) === n;
 
 function entryOf(expected: Expected, body: Entry['body'] = NOTHING, bodyBytes = 0,
   refusal: ErrnoName | null = null): Entry {
   const { ino, dataVersion, dataSeq, metaSeq } = expected;
   // A number that wraps could name another inode.
   const fits = isU64(ino) && isU64(dataVersion) && isU64(dataSeq) && isU64(metaSeq);
-  return { expected, body, bodyBytes, refusal: fits ? refusal : 'EINVAL' };
+  return { expected, body, bodyBytes, refusal: fits ? refusal : 'EINVAL', keepsCtime: false };
 }
 
 function recordEntry(request: RecordRequest): Entry {
-  const { set = [], remove = [] } = request;
-  const xattrs: XattrRecord[] = [
-    ...set.map(({ name, value, create }) =>
-      ({ name, value, flags: create === true ? XATTR_CREATES : 0 })),
-    ...remove.map((name) => ({ name, value: NOTHING, flags: XATTR_REMOVES })),
-  ];
-  const bodyBytes = xattrs.reduce((sum, { name, value }) => sum + xattrBytes(name, value), 0);
+  const xattrs: XattrRecord[] = [];
+  for (const { name, value, create } of request.set ?? []) {
+    xattrs.push({ name, value, flags: create === true ? XATTR_CREATES : 0 });
+  }
+  for (const name of request.remove ?? []) {
+    xattrs.push({ name, value: NOTHING, flags: XATTR_REMOVES });
+  }
+
+  const bodyBytes = xattrs.reduce((sum, x) => sum + xattrBytes(x.name, x.value.length), 0);
   const tooMany = xattrs.length > BATCH_CHANGES_MAX ? 'E2BIG' : null;
   const entry = entryOf(request, xattrs, bodyBytes,
     xattrs.some(({ name }) => name.length > XATTR_MAX_NAME_LEN) ? 'ERANGE' : tooMany);
@@ -289,8 +298,8 @@ function recordEntry(request: RecordRequest): Entry {
 
 function createEntry(file: CreateRequest): Entry {
   const { dirIno: ino, dataVersion, name, xattrs } = file;
-  const bodyBytes =
-    xattrs.reduce((sum, x) => sum + xattrBytes(x.name, x.value), NEW_FILE.END + name.length);
+  const bodyBytes = xattrs.reduce((sum, x) => sum + xattrBytes(x.name, x.value.length),
+    NEW_FILE.END + name.length);
   // A uid that wraps could be that of root.
   const fits = isU64(file.size) && isU64(file.projectId) &&
     [file.mode, file.uid, file.gid].every((n) => n >>> 0 === n);
@@ -335,7 +344,7 @@ function encode(entries: readonly Entry[], lenBytes: number): Buffer {
     v.setUint32(at + REQUEST.BYTES, requestBytes, true);
     v.setUint32(at + REQUEST.MASK, (dataSeq === undefined ? 0 : EXPECT_DATA_SEQ)
       | (metaSeq === undefined ? 0 : EXPECT_META_SEQ)
-      | (ctimeNs === undefined ? 0 : EXPECT_CTIME) | (keepsCtime === true ? KEEP_CTIME : 0), true);
+      | (ctimeNs === undefined ? 0 : EXPECT_CTIME) | (keepsCtime ? KEEP_CTIME : 0), true);
     v.setBigUint64(at + REQUEST.INO, ino, true);
     v.setBigUint64(at + REQUEST.DATA_VERSION, dataVersion, true);
     v.setBigUint64(at + REQUEST.DATA_SEQ, dataSeq ?? 0n, true);

@@ -14,6 +14,7 @@ export function refsOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos
   if (!Number.isSafeInteger(number)) return { nr: 0, bytes: new Uint8Array(0), next: null };
   const key: WideKey = { zone: FS_ZONE, first: ino, type: LINK_BACKREF_TYPE, second: dirIno,
     third: dirPos, fourth: 0 };
-  const last = { ...key, second: U64_MAX, third: U64_MAX, fourth: 255 };
+  const last: WideKey = { zone: FS_ZONE, first: ino, type: LINK_BACKREF_TYPE, second: U64_MAX,
+    third: U64_MAX, fourth: 255 };
   return items.refs(op.lockInode(number, MODE_READ), key, last, roomBytes);
 }

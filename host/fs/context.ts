@@ -72,3 +72,13 @@ export async function repeat<T>(op: Op, step: () => T): Promise<T> {
     }
   }
 }
+
+/** `repeat` outside of a write phase: the first run is in this tick, and needs no promise. */
+export function runOrRepeat<T>(op: Op, step: () => T): T | Promise<Awaited<T>> {
+  try {
+    return step();
+  } catch (e) {
+    if (!(e instanceof Wait) || e.unlock) throw e;
+    return e.ready.then(() => repeat(op, step)) as Promise<Awaited<T>>;
+  }
+}

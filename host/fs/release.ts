@@ -46,6 +46,19 @@ export class Releases {
     });
   }
 
+  /**
+   * The first transaction of `release` for a whole file, in this tick, unless the file is in use.
+   * The caller has checked the inode, and invalidates the kernel's attributes.
+   * @returns false if `release` has to do the rest @throws Wait before anything is changed
+   */
+  releaseAtOnce(op: Op, lock: LockPtr, inode: InodeRec, { first, last }: BlockRange): boolean {
+    const { guard, extents } = this.d;
+    if (inode.truncating || !guard.isUnused(inode.ino)) return false;
+    if (extents.find(lock, inode.ino, last + 1, this.e)) return false;
+
+    return this.step(op, lock, inode, first, last, true).next === null;
+  }
+
   /** @throws as `release`; EINVAL unless the range begins past EOF */
   trim(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
     // Staging by a move can extend the file into the range without a new data version.

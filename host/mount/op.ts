@@ -123,7 +123,10 @@ export interface Op {
   lockIndex(type: number, seq: number): LockPtr;
   /** Identifies the current grant of a lock. Needed only together with `pace`. */
   grantNrOf?(lock: LockPtr): number;
-  /** Releases every lock. Everything read so far becomes invalid. */
+  /**
+   * Releases every lock. Everything read so far becomes invalid. This also ends part 2, so another
+   * part 1 may follow in the same tick.
+   */
   unlockAll(): void;
   /**
    * The open transaction's seq as it is now; valid for the rest of this tick.
@@ -131,7 +134,7 @@ export interface Op {
    */
   transSeq(): number;
   /**
-   * Enters the open transaction for the rest of this tick.
+   * Enters the open transaction for the rest of this tick, or until `unlockAll`.
    * `allocating`: the operation consumes space and fails with ENOSPC when the
    * server flagged the metadata allocator as low.
    * @throws Wait when a commit is in progress or has to come first; ENOSPC

@@ -149,6 +149,7 @@ class FakeOp implements Op {
 
   unlockAll(): void {
     this.held.clear();
+    this.m.items.newAttempt();
   }
 
   transSeq(): number {

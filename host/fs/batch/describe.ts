@@ -1,8 +1,8 @@
 /**
  * DESCRIBE_INODES: everything that an archive agent reads about an inode, as one result record.
  *
- * The record is built in one tick under I(ino). File data is read at the end of the slice, still
- * under that lock, so that adjacent blocks of different files take one device read. The data comes
+ * The record is built in place, in one tick under I(ino). File data is read at the end of the
+ * slice, under that lock, so that adjacent blocks of several files take one device read. Data comes
  * from the device or its write buffer, never from a cache of contents. A file that this mount
  * changes while its read is in flight gets EBUSY. Spec: ioctl.md 7.4.
  */
@@ -22,23 +22,23 @@ import type { DataContext } from '../data_context.js';
 import type { Dirs } from '../dir.js';
 import { BLOCK_BYTES, BLOCK_MAX, newExt } from '../ext.js';
 import { fillAttr } from '../inode.js';
-import type { InodeRec } from '../inode_item.js';
+import { InodeRec } from '../inode_item.js';
 import type { Attr } from '../vfs.js';
 import type { Piece } from '../whole_blocks.js';
 import { placeIn } from '../whole_blocks.js';
 import { parseTags } from '../xattr_tags.js';
 import type { Handles } from './changes.js';
 import { readLinked } from './changes.js';
-import type { XattrRecord } from './format.js';
 import {
   BATCH_LINKS_BYTES_MAX, BATCH_PREALLOC_EXTENTS_MAX, BATCH_XATTRS_BYTES_MAX, BATCH_XATTRS_MAX,
   DESCRIBED_DATA, DESCRIBED_PREALLOC, DESCRIBED_RETENTION, DESCRIBED_TARGET, DESCRIPTION as D,
-  XATTR_IS_HIDDEN, putXattr, xattrBytes,
+  XATTR_IS_HIDDEN, putXattrHead, xattrBytes,
 } from './format.js';
 import type { Results } from './results.js';
 
 const READ_BLOCKS_MAX = 64;
 const U32_MAX = 2 ** 32 - 1;
+const NO_CONTENTS = new Uint8Array(0);
 
 export interface DescribeDeps {
   data: DataContext;
@@ -67,11 +67,18 @@ interface FilePiece {
 /** The state of one call. */
 export class Describer {
   private unread: Unread[] = [];
+  private unreadBlocks = 0;
   private readonly attr = {} as Attr;
   private readonly e = newExt();
+  private readonly now = new InodeRec();
 
   constructor(private readonly d: DescribeDeps, private readonly results: Results,
     private readonly dataBytesMax: number, private readonly refusesOpen: boolean) {}
+
+  /** Whether data is waiting to be read, and more would fit into the same device read. */
+  get isGatheringReads(): boolean {
+    return this.unreadBlocks > 0 && this.unreadBlocks < READ_BLOCKS_MAX;
+  }
 
   /**
    * Adds the inode's result, except for data on the device.
@@ -84,7 +91,11 @@ export class Describer {
     if (this.refusesOpen && inode.isReg && handles(ino) !== 'none') throw errnoError('EBUSY');
     const refs = refsOf(cx.items, op, BigInt(ino), 0n, 0n, BATCH_LINKS_BYTES_MAX);
     if (refs?.next !== null) throw errnoError('E2BIG');
-    const { xattrs, xattrsBytes } = this.xattrsOf(lock, ino);
+
+    // Bytes past the last complete record do not count, so a `Wait` can leave them behind.
+    const xattrsBytes = this.putXattrs(lock, ino, D.END + refs.bytes.length);
+    if (xattrsBytes === null) return false;
+
     const target = inode.isLnk ? dirs.readlink(op, ino) : null;
     const prealloc = inode.isReg ? this.preallocBlocks(lock, inode) : 0;
     const hasData = this.dataBytesMax > 0 && inode.isReg && inode.size <= this.dataBytesMax
@@ -98,7 +109,7 @@ export class Describer {
 
     const { bytes, view, end: at } = results;
     // Not a Buffer, whose `fill` would reject the end of a partial last block.
-    const image =
+    const image = contentsBytes === 0 ? NO_CONTENTS :
       new Uint8Array(bytes.buffer, bytes.byteOffset + at + lenBytes - contentsBytes, contentsBytes);
     const pieces = hasData ? files.mapRead(lock, ino, 0, blocksRoundUp(inode.size) - 1, image) : [];
     if (target !== null) image.set(target);
@@ -111,10 +122,10 @@ export class Describer {
     view.setUint32(at + D.CONTENTS_BYTES, contentsBytes, true);
     view.setUint32(at + D.PREALLOC_BLOCKS, prealloc ?? 0, true);
     bytes.set(refs.bytes, at + D.END);
-    let xattrAt = at + D.END + refs.bytes.length;
-    for (const xattr of xattrs) xattrAt = putXattr(bytes, xattrAt, xattr);
     results.add(lenBytes);
+
     if (pieces.length > 0) this.unread.push({ inode, at, image, pieces, error: null });
+    for (const piece of pieces) this.unreadBlocks += piece.lenBlocks;
     return true;
   }
 
@@ -123,6 +134,7 @@ export class Describer {
     const { unread } = this;
     if (unread.length === 0) return;
     this.unread = [];
+    this.unreadBlocks = 0;
     await Promise.all(adjacentRuns(unread).map((run) => this.readRun(run)));
     await repeat(op, () => {
       for (const file of unread) {
@@ -141,7 +153,7 @@ export class Describer {
     const { inodes } = this.d.data;
     const lock = op.lockInode(before.ino, MODE_READ);
     if (!inodes.exists(lock, before.ino)) return true;
-    const now = inodes.read(lock, before.ino);
+    const now = inodes.read(lock, before.ino, this.now);
     return now.version !== before.version || now.dataVersion !== before.dataVersion
       || now.offlineBlocks > 0 || now.onlineBlocks !== before.onlineBlocks || now.nlink === 0;
   }
@@ -183,18 +195,24 @@ export class Describer {
     return blocks > U32_MAX ? null : blocks;
   }
 
-  /** @throws Wait, E2BIG, EIO */
-  private xattrsOf(lock: LockPtr, ino: number): { xattrs: XattrRecord[]; xattrsBytes: number } {
-    const xattrs: XattrRecord[] = [];
-    let xattrsBytes = 0;
-    this.d.data.xattrs.forEach(lock, ino, (name, value) => {
-      xattrsBytes += xattrBytes(name, value);
-      if (xattrsBytes > BATCH_XATTRS_BYTES_MAX || xattrs.length === BATCH_XATTRS_MAX) {
-        throw errnoError('E2BIG');
-      }
-      xattrs.push({ name, value, flags: parseTags(name)?.hide === true ? XATTR_IS_HIDDEN : 0 });
+  /**
+   * Writes the xattrs at `offset` in the next result.
+   * @returns their size, or null if they do not fit @throws Wait, E2BIG, EIO
+   */
+  private putXattrs(lock: LockPtr, ino: number, offset: number): number | null {
+    const { results } = this;
+    let nr = 0;
+    let totalBytes = 0;
+    const isComplete = this.d.data.xattrs.copyValues(lock, ino, results.bytes, (name, valLen) => {
+      const at = results.end + offset + totalBytes;
+      totalBytes += xattrBytes(name, valLen);
+      if (totalBytes > BATCH_XATTRS_BYTES_MAX || ++nr > BATCH_XATTRS_MAX) throw errnoError('E2BIG');
+      if (!results.fits(offset + totalBytes)) return null;
+
+      const flags = parseTags(name)?.hide === true ? XATTR_IS_HIDDEN : 0;
+      return putXattrHead(results.bytes, at, name, valLen, flags);
     });
-    return { xattrs, xattrsBytes };
+    return isComplete ? totalBytes : null;
   }
 
   private putAttributes(at: number, inode: InodeRec): void {

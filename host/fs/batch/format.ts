@@ -22,11 +22,13 @@
  * because its generic codec would cost more than the operations. Spec: ioctl.md 7.4.
  */
 import { errnoError } from '../../observe/errors.js';
-import { viewOf } from '../../util/bytes.js';
+import { TWO32, viewOf } from '../../util/bytes.js';
 
 /** Limits of one call. */
-export const BATCH_INODES_MAX = 256;
+export const BATCH_INODES_MAX = 1024;
 export const BATCH_BUFFER_BYTES_MAX = 1 << 20;
+/** Daemons up to release 0.6.0 fail a call with more inodes with EINVAL, before any change. */
+export const BATCH_INODES_PORTABLE = 256;
 /** Limits per inode. */
 export const BATCH_DATA_BYTES_MAX = 64 << 10;
 export const BATCH_LINKS_BYTES_MAX = 16 << 10;
@@ -90,6 +92,7 @@ export const XATTR_HAS_DATA_SEQ = 8;
 
 export const NS_PER_SEC = 1_000_000_000n;
 const ALIGN_BYTES = 8;
+const NO_BODY = Buffer.alloc(0);
 
 export interface XattrRecord<Bytes extends Uint8Array = Uint8Array> {
   name: Bytes;
@@ -122,18 +125,25 @@ export function withDataSeq(value: Buffer, dataSeq: number | bigint): Buffer {
   return Buffer.from(value.toString('latin1').replace('\0', String(dataSeq)), 'latin1');
 }
 
-export function xattrBytes(name: Uint8Array, value: Uint8Array): number {
-  return XATTR.END + name.length + value.length;
+export function xattrBytes(name: Uint8Array, valueBytes: number): number {
+  return XATTR.END + name.length + valueBytes;
+}
+
+/** Writes an xattr without its value. @returns the offset of the value */
+export function putXattrHead(out: Buffer, at: number, name: Uint8Array, valueBytes: number,
+  flags: number): number {
+  out.writeUInt32LE(valueBytes, at + XATTR.VALUE_BYTES);
+  out[at + XATTR.NAME_BYTES] = name.length;
+  out[at + XATTR.FLAGS] = flags;
+  out.set(name, at + XATTR.END);
+  return at + XATTR.END + name.length;
 }
 
 /** @returns the offset after the xattr */
 export function putXattr(out: Buffer, at: number, { name, value, flags }: XattrRecord): number {
-  out.writeUInt32LE(value.length, at + XATTR.VALUE_BYTES);
-  out[at + XATTR.NAME_BYTES] = name.length;
-  out[at + XATTR.FLAGS] = flags;
-  out.set(name, at + XATTR.END);
-  out.set(value, at + XATTR.END + name.length);
-  return at + xattrBytes(name, value);
+  const valueAt = putXattrHead(out, at, name, value.length, flags);
+  out.set(value, valueAt);
+  return valueAt + value.length;
 }
 
 /** The xattrs in [from, to), as parts of `bytes`. @throws EINVAL */
@@ -158,7 +168,7 @@ export function getRequests(loaded: Uint8Array): BatchRequest[] {
   const bytes = Buffer.from(loaded.buffer, loaded.byteOffset, loaded.length);
   const v = viewOf(bytes);
   const requests: BatchRequest[] = [];
-  const number = (at: number): number => Number(v.getBigUint64(at, true));
+  const number = (at: number): number => v.getUint32(at, true) + v.getUint32(at + 4, true) * TWO32;
   for (let at = 0; at < bytes.length;) {
     const bodyAt = at + REQUEST.END;
     if (bodyAt > bytes.length || requests.length === BATCH_INODES_MAX) throw errnoError('EINVAL');
@@ -173,7 +183,8 @@ export function getRequests(loaded: Uint8Array): BatchRequest[] {
       dataSeq: (mask & EXPECT_DATA_SEQ) === 0 ? null : number(at + REQUEST.DATA_SEQ),
       metaSeq: (mask & EXPECT_META_SEQ) === 0 ? null : number(at + REQUEST.META_SEQ),
       ctimeNs: (mask & EXPECT_CTIME) === 0 ? null : getTimeNs(v, at + REQUEST.CTIME_SEC),
-      keepsCtime: (mask & KEEP_CTIME) !== 0, body: bytes.subarray(bodyAt, bodyAt + bodyBytes),
+      keepsCtime: (mask & KEEP_CTIME) !== 0,
+      body: bodyBytes === 0 ? NO_BODY : bytes.subarray(bodyAt, bodyAt + bodyBytes),
     });
     at = end;
   }

@@ -9,7 +9,8 @@
  *
  * A call runs in slices. A slice has one inode lock and ends after `SLICE_MS`, or at an inode of
  * another lock. The lock is then released and the event loop serves other requests. A caller can be
- * killed while it waits for the lock of a slice.
+ * killed while it waits for the lock of a slice. Inodes that need no wait follow each other in one
+ * tick.
  *
  * Invariants
  *   - the calls bypass file permissions, so they need CAP_DAC_OVERRIDE besides CAP_SYS_ADMIN
@@ -35,7 +36,7 @@ import {
   RELEASE_REFUSE_WRITERS, RESULT, getRequests,
 } from '../batch/format.js';
 import { Results } from '../batch/results.js';
-import { repeat } from '../context.js';
+import { repeat, runOrRepeat } from '../context.js';
 import type { KernelCache } from '../exclusive.js';
 import type { CallerDescriptors } from './descriptors.js';
 import type { Handlers, Invocation, Step, StepResult } from './frame.js';
@@ -68,7 +69,9 @@ interface Work {
   mode: LockMode;
   sliceMs?: number;
   /** Adds the result of a request. @returns false if it does not fit @throws the inode's status */
-  run(op: Op, request: BatchRequest): Promise<boolean>;
+  run(op: Op, request: BatchRequest): boolean | Promise<boolean>;
+  /** Whether a slice whose time is up continues after a turn of the event loop, with its lock. */
+  extendsSlice?(): boolean;
   /** Runs at the end of a slice, under its lock. */
   endSlice?(op: Op): Promise<void>;
   /** Runs at the end of the call, without locks. */
@@ -80,20 +83,28 @@ export function batchIoctls(d: BatchDeps): Handlers {
     const { changes, kernel } = d.batch;
     const { requests, results } = loadChanges(d, inv, name);
     const notifications: Promise<void>[] = [];
+    const finish = (op: Op, ino: number): void => {
+      // A release or stage that fails may have completed a transaction.
+      notifications.push(kernel.dropAttributes(ino));
+      // This ends the write phase. Also, the next inode may need an index lock that sorts before
+      // those of this one. Waiting for it would drop I(ino) in the middle of a release or stage.
+      op.unlockAll();
+    };
+    const succeed = (): boolean => {
+      results.add();
+      return true;
+    };
+
     return batchStep(d.batch.clock, inv, requests, results, {
       mode: MODE_WRITE,
-      run: async (op, request) => {
+      run: (op, request) => {
+        let rest: Promise<void> | undefined;
         try {
-          await changes[name](op, request, inv.arg.flags);
+          rest = changes[name](op, request, inv.arg.flags);
         } finally {
-          // A release or stage that fails may have completed a transaction.
-          notifications.push(kernel.dropAttributes(request.ino));
-          // The next inode may need an index lock that sorts before those of this one. Waiting for
-          // it would drop I(ino) in the middle of a release or stage.
-          op.unlockAll();
+          if (rest === undefined) finish(op, request.ino);
         }
-        results.add();
-        return true;
+        return rest?.finally(() => { finish(op, request.ino); }).then(succeed) ?? succeed();
       },
       end: () => Promise.all(notifications),
     });
@@ -107,7 +118,8 @@ export function batchIoctls(d: BatchDeps): Handlers {
         inv.arg.flags === DESCRIBE_REFUSE_OPEN);
       return batchStep(d.batch.clock, inv, requests, results, {
         mode: MODE_READ,
-        run: (op, { ino }) => repeat(op, () => describer.add(op, ino)),
+        run: (op, { ino }) => runOrRepeat(op, () => describer.add(op, ino)),
+        extendsSlice: () => describer.isGatheringReads,
         endSlice: (op) => describer.readData(op),
       });
     },
@@ -182,31 +194,38 @@ function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchR
   const next = (): BatchRequest | undefined =>
     (isFull || !results.fits(RESULT.END) ? undefined : requests[results.nr]);
 
-  const runOne = async (op: Op, request: BatchRequest): Promise<void> => {
-    try {
-      if (!isIno(request.ino)) throw errnoError('ENOENT');
-      if (await work.run(op, request)) return;
-      if (results.nr === 0) throw errnoError('E2BIG');
-      isFull = true;
-    } catch (e) {
-      // Only a wait for offline data or for space gets here.
-      if (e instanceof Wait) e.abandon?.();
-      results.fail(results.add(), request.ino, e instanceof Wait ? errnoError('EBUSY') : e);
+  const nextTurn = (): Promise<void> => clock.nextTurn?.() ?? clock.sleep(0);
+
+  /** Runs the requests of one lock, until the time is up. @returns whether that lock has more */
+  const runTurn = async (op: Op, group: number): Promise<boolean> => {
+    const endMs = clock.monotonicMs() + (work.sliceMs ?? SLICE_MS);
+    let isLate = false;
+    for (let request = next(); request !== undefined; request = next()) {
+      if (groupOf(request.ino) !== group) break;
+      if (isLate) return true;
+
+      try {
+        if (!isIno(request.ino)) throw errnoError('ENOENT');
+        const ran = work.run(op, request);
+        const fits = typeof ran === 'boolean' ? ran : await ran;
+        if (!fits && results.nr === 0) throw errnoError('E2BIG');
+        isFull = !fits;
+      } catch (e) {
+        // Only a wait for offline data or for space gets here.
+        if (e instanceof Wait) e.abandon?.();
+        results.fail(results.add(), request.ino, e instanceof Wait ? errnoError('EBUSY') : e);
+      }
+      isLate = clock.monotonicMs() >= endMs;
     }
+    return false;
   };
 
-  const runSlice = async (op: Op, first: BatchRequest): Promise<StepResult> => {
-    const endMs = clock.monotonicMs() + (work.sliceMs ?? SLICE_MS);
-    let request: BatchRequest | undefined = first;
-    do {
-      await runOne(op, request);
-      request = next();
-    } while (request !== undefined && groupOf(request.ino) === groupOf(first.ino)
-      && clock.monotonicMs() < endMs);
+  const runSlice = async (op: Op, group: number): Promise<StepResult> => {
+    while (await runTurn(op, group) && work.extendsSlice?.() === true) await nextTurn();
     await work.endSlice?.(op);
     op.unlockAll();
-    if (request !== undefined) {
-      await (clock.nextTurn?.() ?? clock.sleep(0));
+    if (next() !== undefined) {
+      await nextTurn();
       return { result: results.nr, more: true };
     }
     await work.end?.();
@@ -218,6 +237,6 @@ function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchR
     const first = next();
     if (first === undefined) return { result: 0 };
     if (isIno(first.ino)) op.lockInode(first.ino, work.mode);
-    return runSlice(op, first);
+    return runSlice(op, groupOf(first.ino));
   };
 }

@@ -74,6 +74,7 @@ export class Invocation<A = unknown> {
   arg = {} as A;
   private op: Op | null = null;
   private loaded: Store[] = [];
+  private readonly capabilities: number[] = [];
 
   constructor(
     private readonly d: Pick<FrameDeps, 'memory' | 'capable'>, readonly call: Call,
@@ -91,7 +92,14 @@ export class Invocation<A = unknown> {
     return ((this.openFlags + 1) & (how === 'read' ? 1 : 2)) !== 0;
   }
 
-  capable(capability: number): boolean { return this.d.capable(this.call, capability); }
+  /** A thread cannot drop a capability while it waits for the reply, so one check suffices. */
+  capable(capability: number): boolean {
+    if (this.capabilities.includes(capability)) return true;
+    if (!this.d.capable(this.call, capability)) return false;
+
+    this.capabilities.push(capability);
+    return true;
+  }
 
   /**
    * Reads the caller's memory; the result is cached until the next outcome. Call it before taking

@@ -8,12 +8,13 @@ import t from 'tap';
 import { Batches } from '../../../host/api/batch.js';
 import type { CreateRequest, Expected, InodeDescription } from '../../../host/api/batch.js';
 import { FS_ZONE, INODE_TYPE } from '../../../host/core/format.js';
-import { EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST }
+import { EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST, RESULT }
   from '../../../host/fs/batch/format.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';
 import { SET_MODE } from '../../../host/fs/vfs.js';
+import { Wait } from '../../../host/mount/op.js';
 import type { ErrnoName } from '../../../host/observe/errors.js';
-import { errnoError } from '../../../host/observe/errors.js';
+import { ERRNO, errnoError } from '../../../host/observe/errors.js';
 import { Archive, BLOCK, ioctl } from '../../lib/archive.js';
 import { File } from '../../lib/fakefile.js';
 import { keyString } from '../../lib/fakeitems.js';
@@ -99,6 +100,170 @@ t.test('a cycle with waits, commits and short allocations, on both formats', asy
     });
     t.strictSame([...file.bad(), ...s.m.failures, s.m.srchLog.length], [1]);
   }
+});
+
+t.test('idle files are described and changed within one tick', async (t) => {
+  const s = new Site();
+  const data = Buffer.alloc(BLOCK + 1, 'idle');
+  const files = [await s.file('a', data), await s.file('b', data), await s.file('c', data)];
+  const requests = [];
+  for (const file of files) {
+    const { ino, dataVersion } = await s.expected(file);
+    requests.push({ ino, dataVersion, data, set: [{ name: hidden('srch.totl.1.2.3'), value }] });
+  }
+
+  // A slice reads the clock at its start and after each inode.
+  let ticks = new Set<number>();
+  let tick = 0;
+  Object.assign(s.m.clock, { monotonicMs: () => {
+    ticks.add(tick);
+    queueMicrotask(() => { tick += 1; });
+    return 0;
+  } });
+
+  await s.batches.describe(requests.map((r) => r.ino), {});
+  t.equal(ticks.size, 1, 'describe');
+  for (const op of ['record', 'release', 'stage'] as const) {
+    ticks = new Set();
+    t.strictSame([errnos(await s.batches[op](requests)), ticks.size], [[null, null, null], 1], op);
+  }
+  for (const file of files) t.strictSame([await file.read(0, 2 * BLOCK), file.bad()], [data, []]);
+  t.equal(s.m.alloc.freed.length, 3);
+});
+
+t.test('a change that the allocator stops midway continues, unless the file changes', async (t) => {
+  const data = Buffer.alloc(3 * BLOCK, 'partial').fill(0, BLOCK, 2 * BLOCK);
+  for (const op of ['release', 'stage'] as const) {
+    for (const isChanged of [false, true]) {
+      const s = new Site();
+      const { alloc } = s.m;
+      const file = await s.file('f', op === 'stage' ? data : data.subarray(0, BLOCK));
+      if (op === 'stage') await new Archive(file).release(0, 3);
+      else await file.write(2 * BLOCK, data.subarray(2 * BLOCK));
+      const request = { ...await s.expected(file), data };
+      s.m.newSeq();
+
+      // The allocator serves one block, and then needs one read.
+      let calls = 0;
+      let read: Promise<unknown> | null = null;
+      const missOnce = (): void => {
+        if (++calls === 1 || calls > 3) return;
+        read ??= Promise.resolve().then(async () => {
+          s.m.newSeq();
+          if (isChanged) await file.setattr({ valid: SET_MODE });
+        });
+        throw new Wait(read);
+      };
+      const [take, free] = [alloc.alloc.bind(alloc), alloc.free.bind(alloc)];
+      alloc.alloc = () => {
+        missOnce();
+        return take(1);
+      };
+      alloc.free = (blkno, countBlocks) => {
+        missOnce();
+        free(blkno, countBlocks);
+      };
+
+      const statuses = errnos(await s.batches[op]([request]));
+      const after = await s.describe(file);
+      const offlineBlocks = { release: isChanged ? 1n : 2n, stage: isChanged ? 2n : 0n }[op];
+      t.strictSame([statuses, after.offlineBlocks, file.bad()],
+        [[isChanged ? 'ESTALE' : null], offlineBlocks, []], `${op}, changed: ${isChanged}`);
+      t.not(after.metaSeq, request.metaSeq, 'the same request is stale now');
+      if (op === 'stage' && !isChanged) t.strictSame(after.data, data);
+    }
+  }
+});
+
+t.test('release drops cached pages, and waits for a read in flight', async (t) => {
+  const events: string[] = [];
+  const note = (event: string) => (): Promise<void> => {
+    events.push(`${event}, ${s.m.alloc.freed.length} freed`);
+    return Promise.resolve();
+  };
+  const s: Site = new Site({ kernel: { dropPages: note('pages'), dropAttributes: note('attributes') } });
+  const data = Buffer.alloc(100 * BLOCK, 'in use');
+  const [cached, reading] = [await s.file('c', data), await s.file('r', data)];
+  await s.m.commit();
+
+  await cached.read(0, BLOCK, { direct: false });
+  await s.batches.release([await s.expected(cached)]);
+  t.strictSame(events.splice(0), ['pages, 0 freed', 'attributes, 1 freed']);
+
+  const request = await s.expected(reading);
+  const read = s.m.device.read.bind(s.m.device);
+  let released: Promise<unknown> | undefined;
+  s.m.device.read = async (offset, buf) => {
+    released ??= s.batches.release([request]);
+    await Promise.race([released, new Promise((resolve) => { setTimeout(resolve, 30); })]);
+    await note('read')();
+    await read(offset, buf);
+  };
+  t.ok((await reading.read(0, data.length)).equals(data));
+  await released;
+  t.strictSame(events, ['read, 1 freed', 'attributes, 2 freed']);
+});
+
+t.test('each staged file passes the throttle once, also in concurrent calls', async (t) => {
+  const s = new Site({ waitChance: 0.3 });
+  const requests = [];
+  for (const name of ['a', 'b']) {
+    const file = await s.file(name, value);
+    await new Archive(file).release(0, 1);
+    requests.push({ ...await s.expected(file), data: value });
+  }
+
+  const throttled: bigint[] = [];
+  s.m.buffer.throttle = (_lenBytes, ino: number) => {
+    throttled.push(BigInt(ino));
+    return new Promise((resolve) => { setImmediate(resolve); });
+  };
+  const statuses = await Promise.all(requests.map((request) => s.batches.stage([request])));
+  t.strictSame([errnos(statuses.flat()), throttled.sort()],
+    [[null, null], requests.map((r) => r.ino)]);
+});
+
+t.test('a call has 1,024 inodes, or 256 with an earlier daemon', async (t) => {
+  const inos = Array.from({ length: 1100 }, (_, i) => BigInt(i + 1));
+  for (const [inodesMax, expected] of
+    [[1024, [1024, 76, 1024, 76]], [256, [1024, 256, 256, 256, 256, 76, 256, 256, 256, 256, 76]]] as const) {
+    const sizes: number[] = [];
+    const batches = new Batches((_name, requests, results) => {
+      const nr = requests.length / REQUEST.END;
+      sizes.push(nr);
+      for (let i = 0; i < nr; i++) results[i * RESULT.END] = RESULT.END;
+      return nr > inodesMax ? Promise.reject(errnoError('EINVAL')) : Promise.resolve(nr);
+    });
+    for (let i = 0; i < 2; i++) {
+      const statuses = await batches.release(inos.map((ino) => ({ ino, dataVersion: 0n })));
+      t.equal(statuses.map((r) => r.ino).join(), inos.join());
+    }
+    t.strictSame(sizes, expected);
+  }
+
+  const refusing = new Batches(() => Promise.reject(errnoError('EINVAL')));
+  await t.rejects(refusing.describe(inos, {}), errnoError('EINVAL'));
+
+  const s = new Site();
+  await s.batches.describe(Array<bigint>(1024).fill(0n), {});
+  t.equal(s.sent.length, 1024 * REQUEST.END, 'the daemon accepts them');
+});
+
+t.test('describe ends before an inode whose xattrs do not fit', async (t) => {
+  const s = new Site({ waitChance: 0.1 });
+  const file = await s.file('f', value);
+  const large = Buffer.alloc(3000, 'several items');
+  await s.batches.record([{ ...await s.expected(file), set: [{ name: hidden('a'), value: large }] }]);
+  t.strictSame((await s.describe(file)).xattrs, [{ name: hidden('a'), value: large, hidden: true }]);
+
+  const twice = Buffer.concat([s.sent, s.sent]);
+  const results = Buffer.alloc(8000);
+  const outcomes = [];
+  for (const resultsBytes of [8000, 6000, 3000]) {
+    const nr = await s.raw('DESCRIBE_INODES', twice, results, { resultsBytes });
+    outcomes.push([nr, results.readUInt32LE(RESULT.ERRNO)]);
+  }
+  t.strictSame(outcomes, [[2, 0], [1, 0], [1, ERRNO.E2BIG]]);
 });
 
 const ATTRIBUTES = { mode: 0o104640, uid: 7, gid: 8, size: 5000n, atimeNs: -1n, mtimeNs: 2n,
@@ -281,6 +446,10 @@ t.test('describe merges device reads, and an error affects one inode', async (t)
   };
   t.strictSame([await describe(), reads], [[0, 1, 2, 3, 4], 1]);
 
+  let nowMs = 0;
+  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 1 });
+  t.strictSame([await describe(), reads, s.turns], [[0, 1, 2, 3, 4], 2, 4], 'also across turns');
+
   before = async () => files[3]?.write(0, Buffer.alloc(100, 9));
   t.strictSame(await describe(), [0, 1, 2, 'EBUSY', 4], 'a write during the read');
 
@@ -291,7 +460,7 @@ t.test('describe merges device reads, and an error affects one inode', async (t)
   t.equal(s.m.failures.length, 2, 'both are logged');
 });
 
-t.test('a call yields after a millisecond, and between locks', async (t) => {
+t.test('a call yields after 0.25 ms, and between locks', async (t) => {
   const s = new Site();
   await s.batches.describe([1n, 1n, 2048n, 2049n, 1n], {});
   t.equal(s.turns, 2);
@@ -318,7 +487,7 @@ t.test('malformed buffers', async (t) => {
     const got = [];
     for (const requests of [good.subarray(0, 48), Buffer.concat([good, value]),
       changed(REQUEST.BYTES, 0), changed(REQUEST.BYTES, 64), changed(REQUEST.MASK, 16),
-      changed(REQUEST.BODY_BYTES, 2 ** 32 - 1), Buffer.concat(Array<Buffer>(257).fill(good))]) {
+      changed(REQUEST.BODY_BYTES, 2 ** 32 - 1), Buffer.concat(Array<Buffer>(1025).fill(good))]) {
       got.push(await s.raw(name, requests, results));
     }
     for (const more of [{ flags: 2 }, { dataBytesMax: 65_537 }, { resultsBytes: 7 },
