@@ -5,18 +5,22 @@
  *   caller touch MOUNT FILES CHANGES   changes that many of FILES files, spread over all
  *   caller walk MOUNT SEQ ROOM TIMES   inodes whose contents changed after SEQ, ROOM in each call
  *   caller search MOUNT NAME TIMES     inodes that have the xattr NAME
+ *   caller stat MOUNT NAME             stats NAME about once a millisecond, until its input ends
  *
- * The last two print a line per repetition: the inode count and microseconds. All print the
+ * `walk` and `search` print a line per repetition: the inode count and microseconds. `stat` prints
+ * the start on the monotonic clock and the duration of each call, in microseconds. All print the
  * greatest committed seq before they exit.
  */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -115,6 +119,21 @@ static long search(const char *name)
 	return total;
 }
 
+static void stat_until_eof(const char *name)
+{
+	struct pollfd input = { .fd = 0, .events = POLLIN };
+	struct stat st;
+
+	while (poll(&input, 1, 0) == 0) {
+		/* A fixed pause could fall in step with the daemon's slices. */
+		usleep(500 + rand() % 1000);
+		double start = now_us();
+
+		must(fstatat(root, name, &st, 0), "stat");
+		printf("%.0f %.0f\n", start, now_us() - start);
+	}
+}
+
 int main(int argc, char **argv)
 {
 	struct statfs_more st;
@@ -124,6 +143,8 @@ int main(int argc, char **argv)
 	root = must(open(argc > 2 ? argv[2] : "", O_RDONLY), "open");
 	if (!strcmp(what, "touch"))
 		touch(a, b);
+	else if (!strcmp(what, "stat"))
+		stat_until_eof(argv[3]);
 	else if (!strcmp(what, "walk")) {
 		struct entry *entries = calloc(b, sizeof(*entries));
 
