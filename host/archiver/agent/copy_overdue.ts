@@ -36,6 +36,8 @@ import type { SeqTimes } from './seq_times.js';
 const REVIEW_SHARE = 1 / 16;
 /** The pause after each step of a review is at least this multiple of its duration. */
 const PAUSE_FACTOR = 10;
+/** About 10 MB. A scan reads further files although their records have moved them. */
+const RECORDED_MAX = 200_000;
 
 type Use = (view: FileView, change: FirstChange) => void;
 
@@ -48,6 +50,8 @@ export class OverdueCopies {
   /** The targets that have not accepted the files of the last review. */
   readonly blockedOn = new Set<string>();
   private readonly copied = new Set<bigint>();
+  /** The files that have got a record since the last scan of uncommitted changes. */
+  private readonly recorded = new Set<bigint>();
   private readonly copying = new Set<bigint>();
   private scanned = { shares: '', to: START };
   /** The groups that the current review has not come to. */
@@ -66,6 +70,7 @@ export class OverdueCopies {
     if (hasChanged) this.interrupted.add(ino);
     if (isRecorded) this.copied.add(ino);
     if (isChanging) this.moved.add(ino);
+    else if (isRecorded && this.recorded.size < RECORDED_MAX) this.recorded.add(ino);
   };
 
   /**
@@ -117,7 +122,11 @@ export class OverdueCopies {
     // A file that is written in every transaction can stay beyond what all mounts have committed.
     if (clock.monotonicMs() >= this.nextRecentMs) {
       const recent = volume.recentInodes(committedSeq);
-      for await (const positions of inBatches(recent, tuning.batchFiles)) await note(positions);
+      for await (const positions of inBatches(recent, tuning.batchFiles)) {
+        // The index cannot tell a record from a write beside it, so only one scan skips a file.
+        await note(positions.filter(({ ino }) => !this.recorded.has(ino)));
+      }
+      this.recorded.clear();
       this.nextRecentMs = clock.monotonicMs() + POLLS.keeper * tuning.pollMs;
     }
     const index = cursor.hasReached(committedSeq) ? [] : volume.inodes(from, committedSeq);
