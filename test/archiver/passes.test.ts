@@ -11,7 +11,6 @@ import { Stop } from '../../host/archiver/stop.js';
 import { Context } from '../../host/archiver/store/context.js';
 import type { Tuning } from '../../host/archiver/tuning.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
 import { PLACES_FILE } from '../../host/archiver/volume/state_paths.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { countCalls } from './call_counts.js';
@@ -145,10 +144,10 @@ void t.test('many directories', async (t) => {
   const volume = s.mount.volume();
   const calls = countCalls(volume, dirs);
   await s.with(async (ctx) => {
-    const listed: (number | null)[] = [];
-    const files = filesBelow(new InodeBatch(ctx), top.ino, () => Promise.resolve(calls.described),
-      () => undefined, { subdirsMax: 2 });
-    for await (const count of files) if (count !== null) listed.push(count);
+    const listed: number[] = [];
+    for await (const page of filesBelow(ctx, top.ino, { subdirsMax: 2 })) {
+      for (const { item } of page) if (item.isFile) listed.push(calls.described);
+    }
     t.equal(listed.length, dirs.length, 'a walk visits each file once');
     t.ok((listed[0] ?? 0) < 20, 'and does not queue all directories first');
     await using places = await Places.open(ctx);

@@ -14,9 +14,10 @@ import { countsForPolicy } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { LedgerCache, VIEW_PARTS, inspectRow, protectionOf } from '../store/inspect.js';
 import { probeCopy } from '../store/objects.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
 import { awaitLeases } from './busy_pass.js';
 
 /** The file has all its copies. The catalogue on `targets` must reach `metaSeq`. */
@@ -69,16 +70,15 @@ async function touched(ctx: Context, ino: bigint, copied: Copied): Promise<Check
   return { ...copied, metaSeq: (await file.stat()).metaSeq };
 }
 
-async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache,
-  earlier: EarlierCopies, unscannedSeq: bigint): Promise<Check> {
+async function check(ctx: Context, read: Read, ledgers: LedgerCache, earlier: EarlierCopies,
+  unscannedSeq: bigint): Promise<Check> {
   try {
-    const view = await inodes.use(ino, (file) => inspect(ctx, file));
+    const view = inspectRow(ctx, read.row);
     if (view === null) return 'deleted';
     if (view.placement.copies.length === 0) return 'exempt';
     const copied = { metaSeq: view.stat.metaSeq, targets: view.placement.copies };
     if (view.stat.size === 0) {
-      return copied.metaSeq > unscannedSeq ? copied
-        : await inodes.single(() => touched(ctx, ino, copied));
+      return copied.metaSeq > unscannedSeq ? copied : await touched(ctx, view.ino, copied);
     }
     await earlier.probe(view.record, ledgers);
     const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
@@ -116,9 +116,7 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
   for (const isLast of [false, true]) {
     const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as F[]];
     const leased: bigint[] = [];
-    const inodes = new InodeBatch(ctx);
-    await forEachLimit(open, inodes.parallel, async (file) => {
-      const result = await check(ctx, inodes, file.ino, ledgers, earlier, unscannedSeq);
+    const note = (file: F, result: Check): void => {
       if (result === 'exempt') exempt.add(file);
       if (typeof result === 'string') return;
       if ('metaSeq' in result) return void copied.set(file, result);
@@ -126,7 +124,13 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
       if (result.cause === 'leased') leased.push(file.ino);
       for (const id of result.lacking) lacking.add(id);
       left.push(file);
-    });
+    };
+    for await (const page of rowPages(ctx, open, VIEW_PARTS)) {
+      await forEachLimit(page, ctx.tuning.fileParallel, async (read) => {
+        note(read.item, await check(ctx, read, ledgers, earlier, unscannedSeq));
+      });
+    }
+
     if (!isLast) await healNow(ctx, healer, [...lacking]);
     if (!isLast && (earlier.hasBad || ctx.stats.counters.badCopies > 0)) {
       await copyNow(ctx, left.map((file) => file.ino));

@@ -9,11 +9,10 @@
  */
 import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, groupBy, inBatches } from '../../util/async.js';
+import { groupBy, inBatches } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
-import type { Candidate } from '../copy/candidate.js';
+import type { Candidate, Queued } from '../copy/candidate.js';
 import { candidateOf } from '../copy/candidate.js';
-import type { Queued } from '../copy/copy.js';
 import { CopyQueue } from '../copy/copy_queue.js';
 import { delaysOf, shortestDelays } from '../policy/delays.js';
 import type { Cursor } from '../state/cursor.js';
@@ -25,9 +24,10 @@ import { STATE } from '../state/keys.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { POLLS } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Position } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
 import type { SeqTimes } from './seq_times.js';
@@ -215,29 +215,42 @@ export class OverdueCopies {
   Promise<bigint[]> {
     const deleted: bigint[] = [];
     const { ctx } = this;
-    const batch = new InodeBatch(ctx);
-    await forEachLimit(inos, batch.parallel, async (ino) => {
+    for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
       ctx.stop.check();
-      // The copy cursor marks a file that is leased or unreadable.
-      const view = await batch.use(ino, (file) => inspect(ctx, file)).catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-      });
-      if (view === null) return void deleted.push(ino);
-      // A file that is being rewritten is empty for a moment.
-      if (view === undefined || (view.stat.size === 0 && !this.isRested(view))) return;
-      if (view.record !== null || view.stat.size === 0 || view.stat.offlineBlocks > 0 ||
-        view.placement.copies.length === 0) {
-        changes.delete(ino);
-        return;
+      for (const read of page) {
+        const view = this.viewOf(read);
+        if (view === null) deleted.push(read.ino);
+        else if (view !== undefined) this.update(changes, view, use);
       }
-      const change = firstChangeOf(view, changes.get(ino), this.watchedMs ?? 0);
-      // A clock that was ahead must not postpone the copy.
-      change.sinceMs = Math.min(change.sinceMs, ctx.now());
-      change.path = view.paths[0]?.toString('latin1');
-      changes.set(ino, change);
-      use(view, change);
-    });
+    }
     return deleted;
+  }
+
+  /** @returns undefined for a file that is leased or unreadable; the copy cursor marks it */
+  private viewOf(read: Read): FileView | null | undefined {
+    try {
+      return inspectRow(this.ctx, read.row);
+    } catch {
+      return undefined;
+    }
+  }
+
+  private update(changes: FirstChanges, view: FileView, use: Use): void {
+    const { ino, stat } = view;
+    // A file that is being rewritten is empty for a moment.
+    if (stat.size === 0 && !this.isRested(view)) return;
+    if (view.record !== null || stat.size === 0 || stat.offlineBlocks > 0 ||
+      view.placement.copies.length === 0) {
+      changes.delete(ino);
+      return;
+    }
+
+    const change = firstChangeOf(view, changes.get(ino), this.watchedMs ?? 0);
+    // A clock that was ahead must not postpone the copy.
+    change.sinceMs = Math.min(change.sinceMs, this.ctx.now());
+    change.path = view.paths[0]?.toString('latin1');
+    changes.set(ino, change);
+    use(view, change);
   }
 
   private isRested({ stat, posix, placement }: FileView): boolean {

@@ -5,15 +5,16 @@
  * Invariant: a directory gets its new place only after all files below it were judged, and that
  * place was read before. A file with names in several such directories is then judged once.
  */
-import { inBatches } from '../../util/async.js';
-import { planCopy } from '../copy/copy.js';
+import { forEachLimit, inBatches } from '../../util/async.js';
 import { copyNow } from '../copy/copy_now.js';
 import { Places, filesBelow, movesCursor } from '../copy/places.js';
+import type { OnError } from '../copy/plan_copy.js';
+import { inspectAll, planAll } from '../copy/plan_copy.js';
 import { markBusy } from '../state/busy.js';
 import { Cursor, endOf, shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { LedgerCache, markFailed } from '../store/inspect.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Link, Position } from '../volume/volume.js';
 
 export class MovesPass {
@@ -54,7 +55,7 @@ export class MovesPass {
   private async visit(places: Places, batch: readonly Position[]): Promise<number> {
     const { ctx } = this;
     const moved = new Map<bigint, Link>();
-    for await (const { at: { ino }, link } of places.moves(new InodeBatch(ctx), batch)) {
+    for await (const { at: { ino }, link } of places.moves(ctx, batch)) {
       ctx.stop.check();
       if (link === null) continue;
       await places.enterAncestors(await ctx.volume.links(ino));
@@ -72,20 +73,27 @@ export class MovesPass {
   private async judgeFiles(dir: bigint, visited: Set<bigint>): Promise<void> {
     const { ctx } = this;
     const ledgers = new LedgerCache(ctx);
-    const untouchable = filesBelow(new InodeBatch(ctx), dir, async (file) => {
+    const fail: OnError = (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true });
+    const untouchable: bigint[] = [];
+    for await (const page of filesBelow(ctx, dir, { visited })) {
       ctx.stop.check();
-      const view = await inspect(ctx, file);
-      const plan = view && await planCopy(ctx, file, view, ledgers);
-      if (plan === null || typeof plan === 'string') return null;
-      if (view?.stat.retention === true) return file.ino;
-      await file.touch();
-      return null;
-    }, (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true }), { visited });
-    for await (const batch of inBatches(untouchable, ctx.tuning.batchFiles)) {
-      const inos = batch.filter((ino) => ino !== null);
-      if (inos.length === 0 || (await copyNow(ctx, inos)).size === 0) continue;
-      // A target is unavailable. The mark brings these files in front of the copy cursor.
-      for (const ino of inos) await markBusy(ctx.volume, ino);
+      const files = await inspectAll(ctx, page, fail);
+      await planAll(ctx, files, ledgers, fail);
+
+      const due = files.filter(({ plan }) => plan !== null && typeof plan !== 'string');
+      await forEachLimit(due, ctx.tuning.fileParallel, async ({ row: { ino, stat } }) => {
+        if (stat.retention) untouchable.push(ino);
+        else await withOpen(ctx.volume, ino, (f) => f.touch()).catch((e: unknown) => fail(ino, e));
+      });
+      if (untouchable.length >= ctx.tuning.batchFiles) await this.copy(untouchable.splice(0));
     }
+    await this.copy(untouchable);
+  }
+
+  private async copy(inos: readonly bigint[]): Promise<void> {
+    const { ctx } = this;
+    if (inos.length === 0 || (await copyNow(ctx, inos)).size === 0) return;
+    // A target is unavailable. The mark brings these files in front of the copy cursor.
+    for (const ino of inos) await markBusy(ctx.volume, ino);
   }
 }

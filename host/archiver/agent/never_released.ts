@@ -11,15 +11,15 @@
  *     memory, and the next rescan repeats one that is lost.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
+import type { Inspected, OnError } from '../copy/plan_copy.js';
 import { countUsage } from '../quota/user_counts.js';
 import { usageUids } from '../quota/user_usage.js';
 import { QUEUED } from '../state/record.js';
 import { readRescan } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
+import { changeAll } from '../volume/change_all.js';
 import { STAGE_REQUESTED } from '../volume/gateway.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import { spareBytesOf } from './request_room.js';
 import type { Requests } from './requests.js';
@@ -35,25 +35,42 @@ export class NeverReleased {
   private measuredMs = 0;
   private hasWarned = false;
   private isEnabled = false;
-  private readonly batch: InodeBatch;
 
-  constructor(private readonly ctx: Context, private readonly requests: Requests) {
-    this.batch = new InodeBatch(ctx);
+  constructor(private readonly ctx: Context, private readonly requests: Requests) {}
+
+  /** Marks the files that need a stage and fit. @returns them, for `Requests.noteByRule` */
+  async request(files: readonly Inspected[], onError: OnError): Promise<Inspected[]> {
+    const { ctx } = this;
+    const chosen: Inspected[] = [];
+    for (const file of files.filter(({ view }) => this.needsStage(view))) {
+      try {
+        if (await this.reserve(file.view.stat.offlineBlocks * BLOCK_BYTES)) chosen.push(file);
+      } catch (e) {
+        await onError(file.view.ino, e);
+      }
+    }
+
+    const value = encodeJson({ since: ctx.now(), rule: true });
+    const set = [{ name: QUEUED, value, create: true }];
+    await changeAll(ctx, chosen.map(({ view: { ino, stat } }) =>
+      ({ ino, dataVersion: stat.dataVersion, keepCtime: true, set })),
+    { batch: (calls, some) => calls.record(some), single: () => Promise.resolve() });
+    return chosen;
   }
 
-  /** It is safe to repeat (`InodeBatch`). */
-  async note(file: Inode, view: FileView): Promise<void> {
-    const { ctx, requests } = this;
-    const { failure, flags, ino, names, placement, record, stat } = view;
-    const bytes = stat.offlineBlocks * BLOCK_BYTES;
-    if (placement.release || placement.copies.length === 0 || bytes === 0 || record === null ||
-      failure !== null) return;
+  private needsStage({ failure, flags, ino, names, placement, record, stat }: FileView): boolean {
+    if (placement.release || placement.copies.length === 0 || stat.offlineBlocks === 0 ||
+      record === null || failure !== null) return false;
 
     const isRequested = (flags & STAGE_REQUESTED) !== 0n || names.includes(QUEUED);
-    if (isRequested || requests.isWanted(ino)) return;
+    return !isRequested && !this.requests.isWanted(ino);
+  }
 
+  /** @returns whether there is room for a request */
+  private async reserve(bytes: number): Promise<boolean> {
+    const { ctx } = this;
     this.isEnabled ||= await stagesByRule(ctx);
-    if (!this.isEnabled) return;
+    if (!this.isEnabled) return false;
 
     const room = await this.currentRoom();
     if (bytes > room.bytes) {
@@ -62,14 +79,11 @@ export class NeverReleased {
           + "release.high; make room, and run 'scoutfs archive stage PATH'");
       }
       this.hasWarned = true;
-      return;
+      return false;
     }
 
     room.bytes -= bytes;
-    const value = encodeJson({ since: ctx.now(), rule: true });
-    await this.batch.record({ ino, dataVersion: stat.dataVersion, keepCtime: true,
-      set: [{ name: QUEUED, value, create: true }] });
-    await requests.noteByRule(file);
+    return true;
   }
 
   private currentRoom(): Promise<{ bytes: number }> {

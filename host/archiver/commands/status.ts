@@ -477,21 +477,22 @@ export class StatusReader {
     if (places === null) return found;
     const { positions } = await movesCursor(ctx);
     const ledgers = new LedgerCache(ctx);
-    const batch = new InodeBatch(ctx);
     const isAhead = (at: Position): boolean => isBefore(positions[shareOf(at.ino)] ?? START, at);
     let inodes = 0;
     const isOver = (): boolean => ++inodes > limits.inodes || found.files.size >= limits.files;
     for (const index of [volume.inodes(earliest(positions), committedSeq),
       volume.recentInodes(committedSeq)]) {
-      for await (const { at, link } of places.moves(batch, index, isAhead)) {
+      for await (const { at, link } of places.moves(ctx, index, isAhead)) {
         if (isOver()) return { ...found, complete: false };
         await using dir = link && await volume.open(at.ino);
         if (dir === null) continue;
         const sinceMs = Number(dir.posix.ctimeNs / 1_000_000n);
-        const files = filesBelow(batch, at.ino,
-          (file) => this.pendingOf(file, { ...at, ino: file.ino }, ledgers),
-          (_, e) => { if (isFatal(e)) throw e; });
-        for await (const file of files) {
+        for await (const page of filesBelow(ctx, at.ino)) for (const read of page) {
+          const file = await new InodeBatch(ctx).use(read.ino, (open) =>
+            this.pendingOf(open, { ...at, ino: read.ino }, ledgers)).catch((e: unknown) => {
+            if (isFatal(e)) throw e;
+            return null;
+          });
           if (isOver()) return { ...found, complete: false };
           if (file !== null) found.files.set(file.at.ino, { ...file, sinceMs });
         }

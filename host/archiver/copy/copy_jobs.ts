@@ -14,16 +14,17 @@ import { forEachLimit } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
 import { recordName } from '../state/record.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Candidate } from './candidate.js';
+import { LedgerCache, VIEW_PARTS } from '../store/inspect.js';
+import { rowPages } from '../volume/row_pages.js';
+import type { Candidate, Queued } from './candidate.js';
 import { byPath, isPacked } from './candidate.js';
-import type { Part, Queued } from './copy.js';
-import { Copier, isSequential, planCopy } from './copy.js';
+import type { Part } from './copy.js';
+import { Copier, isSequential } from './copy.js';
 import type { ForeignJob, Job, Peers } from './job_queue.js';
 import { JobQueue } from './job_queue.js';
+import { inspectAll, planAll } from './plan_copy.js';
 import { notedSegment } from './resume.js';
 
 /** The files of a lane take turns with at least so many segments each. */
@@ -45,9 +46,7 @@ interface Upload {
 }
 
 /** The owner's own attempt reports the error. */
-function ignore(e: unknown): undefined {
-  if (isFatal(e)) throw e;
-}
+const leaveToOwner = (): void => undefined;
 
 function isSameSet(a: readonly string[], b: readonly string[]): boolean {
   return a.length === b.length && a.every((name) => b.includes(name));
@@ -159,7 +158,7 @@ export class CopyJobs {
       },
       isOverdue: (waitedMs) => this.isOverdue(waitedMs, length),
       review: async (result) => {
-        if (result !== null) await this.adopt(part, note, result).catch(ignore);
+        if (result !== null) await this.adopt(part, note, result).catch(ignoreUnlessFatal);
         if (part.segment !== undefined) return true;
         if ((await this.stillDue([file])).length === 0) upload.isAbandoned = true;
         return !isWanted();
@@ -195,16 +194,16 @@ export class CopyJobs {
   /** The offered files that need a copy. The offer's `dataSeq` is committed, so a write shows. */
   private async plan(inos: readonly bigint[], offer: Fields): Promise<Queued[]> {
     const { ctx, targets } = this;
-    const [batch, ledgers, files] = [new InodeBatch(ctx), new LedgerCache(ctx), [] as Queued[]];
+    const [ledgers, files] = [new LedgerCache(ctx), [] as Queued[]];
     const lastSeq = u64Of(offer['dataSeq'], OFFER);
-    await forEachLimit(inos, batch.parallel, async (ino) => {
-      const plan = await batch.use(ino, async (file) => {
-        const view = await inspect(ctx, file);
-        return view && await planCopy(ctx, file, view, ledgers);
-      }).catch(ignore);
-      if (plan == null || typeof plan === 'string') return;
-      if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push(plan);
-    });
+    for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
+      const found = await inspectAll(ctx, page, leaveToOwner);
+      await planAll(ctx, found, ledgers, leaveToOwner);
+      for (const { plan } of found) {
+        if (plan === null || typeof plan === 'string') continue;
+        if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push(plan);
+      }
+    }
     return files;
   }
 
@@ -229,16 +228,18 @@ export class CopyJobs {
   /** The files that still need the copy that was planned. */
   private async stillDue(files: readonly Queued[]): Promise<Queued[]> {
     const { ctx } = this;
-    const [batch, due] = [new InodeBatch(ctx), [] as Queued[]];
-    await forEachLimit(files, batch.parallel, async (c) => {
-      const view = await batch.use(c.ino, (file) => inspect(ctx, file)).catch(ignore);
-      if (view === null) return;
-      if (view === undefined) due.push(c);
-      else if (view.names.includes(recordName(c))) c.isRecorded = true;
-      else if (view.stat.dataVersion !== c.version) c.hasChanged = true;
-      else if (!isSameSet(view.placement.copies, c.copies)) c.isDropped = true;
-      else due.push(c);
-    });
+    const due: Queued[] = [];
+    for await (const page of rowPages(ctx, files, VIEW_PARTS)) {
+      const unread = new Set<bigint>();
+      const found = await inspectAll(ctx, page, (ino) => { unread.add(ino); });
+      due.push(...page.filter(({ ino }) => unread.has(ino)).map(({ item }) => item));
+      for (const { read: { item: c }, view } of found) {
+        if (view.names.includes(recordName(c))) c.isRecorded = true;
+        else if (view.stat.dataVersion !== c.version) c.hasChanged = true;
+        else if (!isSameSet(view.placement.copies, c.copies)) c.isDropped = true;
+        else due.push(c);
+      }
+    }
     return due.sort(byPath);
   }
 }

@@ -2,13 +2,13 @@
  * Copies named files at once: for commands, retries, and the rescue of a corrupt container.
  */
 import { errnoError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { LedgerCache, VIEW_PARTS, markFailed } from '../store/inspect.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Candidate } from './candidate.js';
-import { planCopy, removeObsolete } from './copy.js';
 import { CopyQueue } from './copy_queue.js';
+import type { OnError } from './plan_copy.js';
+import { inspectAll, planAll, removeObsolete } from './plan_copy.js';
 
 export const UNRECORDED = 'it is offline, and its record is lost or it never had one';
 
@@ -25,18 +25,17 @@ export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Se
   const { committedSeq } = await ctx.volume.stat();
   const ledgers = new LedgerCache(ctx);
   const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
-  const batch = new InodeBatch(ctx);
-  await forEachLimit(inos, batch.parallel, async (ino) => {
-    await batch.use(ino, async (file) => {
-      const view = await inspect(ctx, file);
-      if (view === null) return;
-      const plan = await planCopy(ctx, file, view, ledgers);
-      if (plan === 'obsolete') await removeObsolete(file, view);
-      if (plan === 'unrecorded') unrecorded.push(ino);
-      if (plan === null || typeof plan === 'string') return;
-      candidates.push(plan);
-    }).catch((e: unknown) => markFailed(ctx, ino, 'copy', e));
-  });
+  const fail: OnError = (ino, e) => markFailed(ctx, ino, 'copy', e);
+  for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
+    const files = await inspectAll(ctx, page, fail);
+    await planAll(ctx, files, ledgers, fail);
+    await removeObsolete(ctx, files.filter(({ plan }) => plan === 'obsolete'), fail);
+    for (const { row, plan } of files) {
+      if (plan === 'unrecorded') unrecorded.push(row.ino);
+      else if (plan !== null && plan !== 'obsolete') candidates.push(plan);
+    }
+  }
+
   await recoverRecords(ctx, unrecorded);
   return (await new CopyQueue(ctx).copy(candidates, committedSeq)).blockedOn;
 }

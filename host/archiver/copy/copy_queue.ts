@@ -12,9 +12,8 @@
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
 import { shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
-import type { Candidate } from './candidate.js';
+import type { Candidate, Queued } from './candidate.js';
 import { byPath, costOf, isPacked } from './candidate.js';
-import type { Queued } from './copy.js';
 import { isSequential } from './copy.js';
 import { CopyJobs } from './copy_jobs.js';
 import type { Peers } from './job_queue.js';

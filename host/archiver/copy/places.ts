@@ -11,14 +11,19 @@
  * directory without a place has no file that was judged.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import { dependsOnDirectories } from '../policy/glob.js';
 import { readCursor } from '../state/cursor.js';
 import { STATE } from '../state/keys.js';
 import { readRescan } from '../state/rescan.js';
 import { ON_PLACES } from '../state/xattrs.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
+import { VIEW_PARTS } from '../store/inspect.js';
+import type { RowParts } from '../volume/row.js';
+import { Row, isNamedFile } from '../volume/row.js';
+import type { Read, RowDeps } from '../volume/row_pages.js';
+import { loadPaths, rowPages } from '../volume/row_pages.js';
 import { PLACES_FILE } from '../volume/state_paths.js';
 import type { DirEntry, Inode, Link, Position, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
@@ -27,7 +32,7 @@ const PREFIX = ON_PLACES.at.xattr;
 const ENTERED_MAX = 100_000;
 /** About 100 MB. Further files are visited once for each name. */
 const VISITED_MAX = 2_000_000;
-/** A listing pauses until so many of its subdirectories are done. */
+/** A listing pauses after so many entries that are not regular files. */
 const SUBDIRS_MAX = 1000;
 /** Pruning is worth a pass over all places if this fraction of a sample is stale. */
 const PRUNE_SAMPLE = 1000;
@@ -62,18 +67,38 @@ export class Places implements AsyncDisposable {
     }
   }
 
+  /** `enterAncestors` for the files of a page with links, which then gets its paths. */
+  async enterPage(d: RowDeps, page: readonly Read[], parts: RowParts): Promise<void> {
+    await forEachLimit(page, d.tuning.fileParallel, async (read) => {
+      const { result } = read;
+      if (!(result instanceof Row) || !isNamedFile(result.posix)) return;
+      try {
+        await this.enterAncestors(result.links);
+      } catch (error) {
+        if (isFatal(error)) throw error;
+        read.result = { error };
+      }
+    });
+    await loadPaths(d, page, parts);
+  }
+
   /** Yields each wanted position, with the new entry if it is a directory that has moved. */
-  async *moves(batch: InodeBatch, positions: AsyncIterable<Position> | Iterable<Position>,
+  async *moves(d: RowDeps, positions: AsyncIterable<Position> | Iterable<Position>,
     isWanted: (at: Position) => boolean = () => true):
   AsyncGenerator<{ at: Position; link: Link | null }, void, undefined> {
-    const checks = mapAhead(positions, batch.parallel, async (at) => {
-      if (!isWanted(at)) return null;
+    async function* wanted(): AsyncGenerator<Position> {
+      for await (const at of positions) if (isWanted(at)) yield at;
+    }
+
+    for await (const page of rowPages(d, wanted(), { batchOnly: true })) {
       // An inode never changes its type, so this cannot be stale.
-      const type = (await batch.describe(at.ino, false))?.state.posix.type ?? 'directory';
-      const link = type === 'directory' ? await batch.single(() => this.movedTo(at.ino)) : null;
-      return { at, link };
-    });
-    for await (const check of checks) if (check !== null) yield check;
+      const dirs = page.filter((read) => read.needsOpen || read.row?.posix.type === 'directory');
+      const links = new Map<bigint, Link | null>();
+      await forEachLimit(dirs, d.tuning.fileParallel, async ({ ino }) => {
+        links.set(ino, await this.movedTo(ino));
+      });
+      for (const { item: at } of page) yield { at, link: links.get(at.ino) ?? null };
+    }
   }
 
   /** Call it once the files below the directory were judged under this entry. */
@@ -136,11 +161,11 @@ Promise<{ positions: Position[]; isStored: boolean }> {
 }
 
 /** Ends early if the directory is deleted, and after an entry for which `isLast` holds. */
-async function* entriesOf(dir: Inode | null, from: bigint, isLast: (entry: DirEntry) => boolean):
-AsyncGenerator<DirEntry> {
+async function* entriesOf(dir: Inode | null, from: bigint, visited: ReadonlySet<bigint>,
+  isLast: (entry: DirEntry) => boolean): AsyncGenerator<DirEntry> {
   try {
     for await (const entry of dir?.entries(from) ?? []) {
-      yield entry;
+      if (!visited.has(entry.ino)) yield entry;
       if (isLast(entry)) return;
     }
   } catch (e) {
@@ -149,37 +174,32 @@ AsyncGenerator<DirEntry> {
 }
 
 /**
- * Yields the result of `visit`, which can be repeated, for each regular file below `top`.
+ * The rows of all inodes below `top`, with `VIEW_PARTS`.
  * @param visited the files with several names that are left out; the walk adds to them
  */
-export async function* filesBelow<T>(batch: InodeBatch, top: bigint,
-  visit: (file: Inode) => Promise<T>, onError: (ino: bigint, e: unknown) => Promise<void> | void,
+export async function* filesBelow(d: RowDeps, top: bigint,
   { visited = new Set<bigint>(), subdirsMax = SUBDIRS_MAX } = {}):
-AsyncGenerator<T | null, void, undefined> {
+AsyncGenerator<Read<DirEntry>[], void, undefined> {
   const dirs = [{ ino: top, from: 0n }];
   for (let next = dirs.pop(); next !== undefined; next = dirs.pop()) {
     const [{ ino, from }, { length }] = [next, dirs];
-    await using dir = await batch.volume.open(ino);
-    const entries = entriesOf(dir, from, (entry) => {
-      const isFull = dirs.length - length >= subdirsMax;
+    await using dir = await d.volume.open(ino);
+    let others = 0;
+    const entries = entriesOf(dir, from, visited, (entry) => {
+      const isFull = !entry.isFile && ++others >= subdirsMax;
       if (isFull) dirs.splice(length, 0, { ino, from: entry.next });
       return isFull;
     });
-    yield* mapAhead(entries, batch.parallel, async (entry) => {
-      if (visited.has(entry.ino)) return null;
-      try {
-        return await batch.use(entry.ino, async (file) => {
-          if (file.posix.type === 'directory') dirs.push({ ino: entry.ino, from: 0n });
-          if (file.posix.type !== 'file') return null;
 
-          const result = await visit(file);
-          if (file.posix.nlink > 1 && visited.size < VISITED_MAX) visited.add(entry.ino);
-          return result;
-        });
-      } catch (e) {
-        await batch.single(async () => { await onError(entry.ino, e); });
-        return null;
-      }
-    });
+    for await (const page of rowPages(d, entries, VIEW_PARTS)) {
+      yield page.filter((read) => {
+        if (visited.has(read.ino)) return false;
+        const posix = read.result instanceof Row ? read.result.posix : null;
+        if (posix?.type === 'directory') dirs.push({ ino: read.ino, from: 0n });
+        const hasOtherNames = posix?.type === 'file' && posix.nlink > 1;
+        if (hasOtherNames && visited.size < VISITED_MAX) visited.add(read.ino);
+        return true;
+      });
+    }
   }
 }

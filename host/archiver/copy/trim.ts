@@ -7,31 +7,32 @@
 import { totalLength } from '../format/segments.js';
 import { clip } from '../stage/stage_plan.js';
 import { isFatal } from '../stop.js';
-import { isAutomatic, unwrittenBytes } from '../volume/unwritten.js';
-import type { Inode, InodeStat, Volume } from '../volume/volume.js';
-import { roundUpToBlock } from '../volume/volume.js';
+import type { Row } from '../volume/row.js';
+import { isAutomatic } from '../volume/unwritten.js';
+import type { Volume } from '../volume/volume.js';
+import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
-/** Whether `trimAutomatic` may find something to free. For a snapshot it costs no call. */
-export async function hasAutomaticTail(file: Inode, stat: InodeStat): Promise<boolean> {
-  if (stat.retention || stat.offlineBlocks > 0) return false;
-  const { pastEof } = await unwrittenBytes(file, stat.size);
-  return pastEof > 0 && isAutomatic(pastEof, stat);
+/** Whether `trimAutomatic` may find something to free. Single calls leave that to the extents. */
+export function mayHaveTail({ stat, preallocBlocks }: Pick<Row, 'stat' | 'preallocBlocks'>):
+boolean {
+  if (stat.retention || stat.offlineBlocks > 0 || preallocBlocks === 0) return false;
+  return preallocBlocks === null || isAutomatic(preallocBlocks * BLOCK_BYTES, stat);
 }
 
 /** Frees the automatic preallocation past EOF, unless the file has changed or has a writer. */
 export async function trimAutomatic(volume: Volume, ino: bigint, version: bigint): Promise<void> {
   try {
     await using file = await volume.open(ino);
-    if (file === null || await volume.openFor?.(ino) === 'writing') return;
+    if (file?.trim === undefined || await volume.openFor?.(ino) === 'writing') return;
     const stat = await file.stat();
-    if (!await hasAutomaticTail(file, stat)) return;
-
-    // The file system preallocates directly after the last block.
     const end = roundUpToBlock(stat.size);
     const tail = clip(await file.extents(), 'unwritten', { offset: end, length: Infinity });
     const length = totalLength(tail);
+    if (!mayHaveTail({ stat, preallocBlocks: length / BLOCK_BYTES })) return;
+
+    // The file system preallocates directly after the last block.
     if (tail.some((range) => range.offset + range.length > end + length)) return;
-    await file.trim?.(end, length, version);
+    await file.trim(end, length, version);
   } catch (e) {
     // The copy is valid without this, and the release frees those blocks too.
     if (isFatal(e)) throw e;

@@ -210,14 +210,18 @@ function referenceOf({ container, length }: Segment):
   return { name: referenceName(container), value: Buffer.from(String(length)), create: true };
 }
 
-/** Sets the references of records, except those in `names`. @returns whether it has set any */
+/** The references of records, except those in `names`. */
+export function lackingReferences(records: readonly FileRecord[], names: readonly string[]):
+NonNullable<XattrChange['set']> {
+  return records.flatMap((record) => record.segments)
+    .filter((s) => !names.includes(referenceName(s.container))).map(referenceOf);
+}
+
+/** Sets `lackingReferences`. @returns whether there are any */
 export async function setReferences(file: Inode, records: readonly FileRecord[],
   names: readonly string[] = []): Promise<boolean> {
-  const lacking = records.flatMap((record) => record.segments)
-    .filter((s) => !names.includes(referenceName(s.container)));
-  for (const { name, value } of lacking.map(referenceOf)) {
-    await file.setXattr(name, value, 'create');
-  }
+  const lacking = lackingReferences(records, names);
+  for (const { name, value } of lacking) await file.setXattr(name, value, 'create');
   return lacking.length > 0;
 }
 
@@ -234,30 +238,50 @@ export async function createRecord(file: Inode, record: FileRecord): Promise<boo
 }
 
 /** @param others the records that stay; a resolved conflict leaves two with the same containers */
-export async function removeReferences(file: Inode, record: FileRecord,
-  others: readonly FileRecord[]): Promise<void> {
+function ownReferences(record: FileRecord, others: readonly FileRecord[]): string[] {
   const used = new Set(others.flatMap(({ segments }) => segments.map((s) => s.container)));
-  for (const { container } of record.segments) {
-    if (!used.has(container)) await file.removeXattr(referenceName(container));
-  }
+  return record.segments.filter((s) => !used.has(s.container))
+    .map((s) => referenceName(s.container));
 }
 
+/** @param others the records that stay */
+export async function removeReferences(file: Inode, record: FileRecord,
+  others: readonly FileRecord[]): Promise<void> {
+  for (const name of ownReferences(record, others)) await file.removeXattr(name);
+}
+
+type LatestId = RecordId & Pick<FileRecord, 'inconsistentMs'>;
+
 /**
- * Removes the records before `id`, which the caller saw as the file's current or online version.
+ * The names of the records before `id`, each after those of its references. The caller saw `id` as
+ * the file's current or online version.
  * @param isComplete false while `id` lacks a copy. The oldest record, which had all of them, and
  *   the latest few then stay.
  */
-export async function removeRecordsBefore(file: Inode,
-  id: RecordId & Pick<FileRecord, 'inconsistentMs'>, isComplete = true): Promise<void> {
-  const records = await readRecords(file);
-  // Read second: the mark names a record before the next one exists.
-  const kept = (await readConflict(file))?.kept ?? [];
+function xattrsBefore(records: readonly FileRecord[], conflict: Conflict | null, id: LatestId,
+  isComplete: boolean): string[] {
+  const kept = conflict?.kept ?? [];
   const earlier = records
     .filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)))
     .filter((r) => id.inconsistentMs === undefined || r.inconsistentMs !== undefined);
   const obsolete = isComplete ? earlier : earlier.slice(EARLIER_MAX - 1, -1);
-  for (const record of obsolete) {
-    await removeReferences(file, record, records.filter((r) => !obsolete.includes(r)));
-    await file.removeXattr(recordName(record));
-  }
+  const others = records.filter((r) => !obsolete.includes(r));
+  return obsolete.flatMap((record) => [...ownReferences(record, others), recordName(record)]);
+}
+
+/** Those of `xattrsBefore` that a row has. @param id may be a record that the row still lacks */
+export function xattrsBeforeIn(row: Row, id: LatestId | FileRecord, isComplete = true): string[] {
+  const conflict = row.xattr(CONFLICT);
+  const records = 'segments' in id ? [id, ...recordsIn(row)] : recordsIn(row);
+  const names = xattrsBefore(records, conflict && decodeConflict(conflict), id, isComplete);
+  return [...new Set(names)].filter((name) => row.xattrs.has(name));
+}
+
+/** Removes `xattrsBefore`. */
+export async function removeRecordsBefore(file: Inode, id: LatestId, isComplete = true):
+Promise<void> {
+  const records = await readRecords(file);
+  // Read second: the mark names a record before the next one exists.
+  const conflict = await readConflict(file);
+  for (const name of xattrsBefore(records, conflict, id, isComplete)) await file.removeXattr(name);
 }

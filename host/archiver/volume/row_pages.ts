@@ -183,7 +183,7 @@ AsyncGenerator<Read<T>[], void, undefined> {
   const next = async (): Promise<Read<T>[]> => {
     const page = await readPage(d, waiting, o, rowsMax);
     const calls = d.volume.batch === null ? 1 : PAGE_CALLS;
-    rowsMax = Math.min(4 * rowsMax, calls * d.tuning.callInodes);
+    rowsMax = Math.min(2 * rowsMax, calls * d.tuning.callInodes);
     return page;
   };
 
@@ -195,17 +195,22 @@ AsyncGenerator<Read<T>[], void, undefined> {
   while (waiting.length > 0) yield await next();
 }
 
-/** The rows of the items' inodes. The next page is read while the caller works on this one. */
+/**
+ * The rows of the items' inodes. Once the caller has taken as many as a call returns, the next page
+ * is read while it works on this one.
+ */
 export async function* rowPages<T extends Item>(d: RowDeps, items: Items<T>, o: ReadOptions = {}):
 AsyncGenerator<Read<T>[], void, undefined> {
   const pages = pagesOf(d, items, o);
   try {
+    let taken = 0;
     for (let next = await pages.next(); next.done !== true;) {
-      const ahead = pages.next();
+      const ahead = taken >= d.tuning.callInodes ? pages.next() : null;
       // The error is thrown when the page's turn comes.
-      ahead.catch(() => undefined);
+      ahead?.catch(() => undefined);
       yield next.value;
-      next = await ahead;
+      taken += next.value.length;
+      next = await (ahead ?? pages.next());
     }
   } finally {
     // This waits for the page that is being read.

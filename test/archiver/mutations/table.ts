@@ -212,7 +212,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'copies are not journalled',
     test: ['recoverable.slow', 'every copied version comes back'],
     sim: { check: 'recovery', faults: [] },
-    edits: [['copy/copy.js', 'await lines.store(all)', SKIP]] },
+    edits: [['copy/record_copies.js', 'await lines.store(all)', SKIP]] },
   { name: 'a target gets whole containers',
     test: ['safety', 'only its own members'],
     sim: { check: 'placement', faults: ['policy'] },
