@@ -55,7 +55,6 @@ interface Unread {
   at: number;
   /** Where its data belongs in the results. */
   image: Uint8Array;
-  pieces: Piece[];
   error: Error | null;
 }
 
@@ -67,6 +66,7 @@ interface FilePiece {
 /** The state of one call. */
 export class Describer {
   private unread: Unread[] = [];
+  private pieces: FilePiece[] = [];
   private unreadBlocks = 0;
   private readonly attr = {} as Attr;
   private readonly e = newExt();
@@ -124,18 +124,26 @@ export class Describer {
     bytes.set(refs.bytes, at + D.END);
     results.add(lenBytes);
 
-    if (pieces.length > 0) this.unread.push({ inode, at, image, pieces, error: null });
-    for (const piece of pieces) this.unreadBlocks += piece.lenBlocks;
+    if (pieces.length > 0) this.readLater({ inode, at, image, error: null }, pieces);
     return true;
+  }
+
+  private readLater(file: Unread, pieces: readonly Piece[]): void {
+    this.unread.push(file);
+    for (const piece of pieces) {
+      this.pieces.push({ file, piece });
+      this.unreadBlocks += piece.lenBlocks;
+    }
   }
 
   /** Reads the data of the files added since the last call. `op` must still hold their lock. */
   async readData(op: Op): Promise<void> {
-    const { unread } = this;
+    const { unread, pieces } = this;
     if (unread.length === 0) return;
     this.unread = [];
+    this.pieces = [];
     this.unreadBlocks = 0;
-    await Promise.all(adjacentRuns(unread).map((run) => this.readRun(run)));
+    await Promise.all(adjacentRuns(pieces).map((run) => this.readRun(run)));
     await repeat(op, () => {
       for (const file of unread) {
         if (this.hasChanged(op, file.inode)) file.error = errnoError('EBUSY');
@@ -243,10 +251,9 @@ export class Describer {
   }
 }
 
-/** Groups the pieces of all files into runs that are contiguous on the device. */
-function adjacentRuns(files: readonly Unread[]): FilePiece[][] {
-  const all = files.flatMap((file) => file.pieces.map((piece) => ({ file, piece })))
-    .sort((a, b) => a.piece.blkno - b.piece.blkno);
+/** Sorts the pieces of all files, and groups them into runs that are contiguous on the device. */
+function adjacentRuns(all: FilePiece[]): FilePiece[][] {
+  all.sort((a, b) => a.piece.blkno - b.piece.blkno);
   const runs: FilePiece[][] = [];
   let [start, end] = [0, -1];
   for (const one of all) {

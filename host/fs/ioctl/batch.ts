@@ -8,9 +8,9 @@
  *  15 CREATE_FILES     creates offline files with their attributes   (`batch/create.ts`)
  *
  * A call runs in slices. A slice has one inode lock and ends after `SLICE_MS`, or at an inode of
- * another lock. The lock is then released and the event loop serves other requests. A caller can be
- * killed while it waits for the lock of a slice. Inodes that need no wait follow each other in one
- * tick.
+ * another lock. The lock is then released. The event loop serves other requests in the middle and
+ * at the end of a slice. Inodes that need no wait follow each other in one tick. A caller can be
+ * killed while it waits for the lock of a slice.
  *
  * Invariants
  *   - the calls bypass file permissions, so they need CAP_DAC_OVERRIDE besides CAP_SYS_ADMIN
@@ -42,8 +42,9 @@ import type { CallerDescriptors } from './descriptors.js';
 import type { Handlers, Invocation, Step, StepResult } from './frame.js';
 import type { ArgOf } from './table.js';
 
-/** A path lookup takes one request per component, and each may have to wait for a slice. */
 const SLICE_MS = 0.25;
+/** A path lookup takes one request per component, and each may have to wait for a turn. */
+const SLICE_TURNS = 2;
 /** A volume that is being filled has few other users. */
 const CREATE_SLICE_MS = 2;
 
@@ -196,9 +197,9 @@ function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchR
 
   const nextTurn = (): Promise<void> => clock.nextTurn?.() ?? clock.sleep(0);
 
-  /** Runs the requests of one lock, until the time is up. @returns whether that lock has more */
+  /** Runs the requests of one lock, for one turn. @returns whether that lock has more */
   const runTurn = async (op: Op, group: number): Promise<boolean> => {
-    const endMs = clock.monotonicMs() + (work.sliceMs ?? SLICE_MS);
+    const endMs = clock.monotonicMs() + (work.sliceMs ?? SLICE_MS) / SLICE_TURNS;
     let isLate = false;
     for (let request = next(); request !== undefined; request = next()) {
       if (groupOf(request.ino) !== group) break;
@@ -221,7 +222,11 @@ function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchR
   };
 
   const runSlice = async (op: Op, group: number): Promise<StepResult> => {
-    while (await runTurn(op, group) && work.extendsSlice?.() === true) await nextTurn();
+    for (let turns = 1; await runTurn(op, group); turns++) {
+      if (turns >= SLICE_TURNS && work.extendsSlice?.() !== true) break;
+      await nextTurn();
+    }
+
     await work.endSlice?.(op);
     op.unlockAll();
     if (next() !== undefined) {

@@ -460,14 +460,14 @@ t.test('describe merges device reads, and an error affects one inode', async (t)
   t.equal(s.m.failures.length, 2, 'both are logged');
 });
 
-t.test('a call yields after 0.25 ms, and between locks', async (t) => {
+t.test('a call yields twice in 0.25 ms, and between locks', async (t) => {
   const s = new Site();
   await s.batches.describe([1n, 1n, 2048n, 2049n, 1n], {});
   t.equal(s.turns, 2);
   let nowMs = 0;
   Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.0625 });
   await s.batches.describe(Array<bigint>(40).fill(1n), {});
-  t.equal(s.turns, 2 + 9);
+  t.equal(s.turns, 2 + 19);
   t.equal(s.m.openMap.open.size, 0, 'no inode counts as open');
 });
 
