@@ -3,16 +3,18 @@
  * copies are confirmed. By then a file and its directories can be gone.
  */
 import { ScoutfsError } from '../../observe/errors.js';
-import { describe, essentialsOf, fitted, readWhole } from '../catalogue/describe.js';
+import { LINE_PARTS, describeRow, essentialsOf, fitted, lineOf } from '../catalogue/describe.js';
 import type { Description } from '../catalogue/describe.js';
 import { storeBatch } from '../catalogue/journal.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
-import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
+import { rowOf } from '../volume/row.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Inode, XattrChange } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 
@@ -43,20 +45,33 @@ function withRecord(line: InodeLine, { record, xattrs }: Copied): InodeLine {
 export class CopyLines {
   private readonly files = new Map<bigint, InodeLine>();
   private readonly directories = new Map<number, InodeLine | null>([[ROOT_INO, null]]);
-  private readonly batch: InodeBatch;
+  /** The directories that have an entry there, and are still to be read. */
+  private readonly unread: bigint[] = [];
   private textBytes = 0;
 
-  constructor(private readonly ctx: Context) {
-    this.batch = new InodeBatch(ctx);
-  }
+  constructor(private readonly ctx: Context) {}
 
   /** Call it before the last check that the file is unchanged. */
   async describe(file: Inode): Promise<void> {
-    const inode = (await readWhole(this.ctx.volume, file))?.inode ?? null;
+    this.add(await rowOf(this.ctx.volume, file, LINE_PARTS));
+    await this.describeAncestors();
+  }
+
+  /** Call `describeAncestors` soon afterwards. */
+  add(row: Row): void {
+    const inode = lineOf(row);
     const line = inode === null || isShort(inode) ? inode : this.bounded(fitted(inode));
     if (line === null) return;
-    this.files.set(file.ino, line);
-    await this.describeAncestors(line);
+    this.files.set(row.ino, line);
+    this.noteParents(line);
+  }
+
+  async describeAncestors(): Promise<void> {
+    while (this.unread.length > 0) {
+      for await (const page of rowPages(this.ctx, this.unread.splice(0), LINE_PARTS)) {
+        for (const read of page) this.addDirectory(read);
+      }
+    }
   }
 
   /** Call it before the records are set. */
@@ -76,21 +91,26 @@ export class CopyLines {
       [...[...this.directories.values()].filter((line) => line !== null), ...lines]);
   }
 
-  private async describeAncestors({ links }: InodeLine): Promise<void> {
-    for (const { dir } of links) {
-      if (this.directories.has(dir)) continue;
-      this.directories.set(dir, null);
+  private addDirectory(read: Read): void {
+    try {
+      const line = this.bounded(describeRow(read.row));
+      this.directories.set(Number(read.ino), line);
+      if (line !== null) this.noteParents(line);
+    } catch (e) {
       // The catalogue reports an unreadable directory. Its files are copied nevertheless.
-      const line = this.bounded(await describe(this.batch, dir).catch((e: unknown) => {
-        if (isFatal(e) || !(e instanceof ScoutfsError)) throw e;
-        return null;
-      }));
-      this.directories.set(dir, line);
-      if (line !== null) await this.describeAncestors(line);
+      if (!(e instanceof ScoutfsError)) throw e;
     }
   }
 
-  private bounded(found: Pick<Description, 'inode' | 'line'> | null): InodeLine | null {
+  private noteParents({ links }: InodeLine): void {
+    for (const { dir } of links) {
+      if (this.directories.has(dir)) continue;
+      this.directories.set(dir, null);
+      this.unread.push(BigInt(dir));
+    }
+  }
+
+  private bounded(found: Description | null): InodeLine | null {
     if (found === null) return null;
     this.textBytes += found.line.length;
     return this.textBytes > TEXT_BYTES_MAX && found.line.length > LONG_LINE_BYTES

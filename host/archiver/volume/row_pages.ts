@@ -36,6 +36,8 @@ export interface ReadOptions extends RowParts {
   evenIfOpen?: boolean;
   /** Opens no inode, because the caller opens those with `needsOpen` anyway. */
   batchOnly?: boolean;
+  /** Runs right after a page is read, which can be long before the caller comes to it. */
+  onPage?(page: readonly Read[]): Promise<void>;
 }
 
 export type Item = bigint | { readonly ino: bigint };
@@ -182,6 +184,7 @@ AsyncGenerator<Read<T>[], void, undefined> {
   let rowsMax = Math.min(FIRST_PAGE_ROWS, d.tuning.callInodes);
   const next = async (): Promise<Read<T>[]> => {
     const page = await readPage(d, waiting, o, rowsMax);
+    await o.onPage?.(page);
     const calls = d.volume.batch === null ? 1 : PAGE_CALLS;
     rowsMax = Math.min(2 * rowsMax, calls * d.tuning.callInodes);
     return page;

@@ -1,0 +1,56 @@
+/** Copying works on pages of rows, and gives the same result with single calls. */
+import t from 'tap';
+import { Roster } from '../../host/archiver/agent/roster.js';
+import { Workers } from '../../host/archiver/agent/workers.js';
+import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
+import { parseRecordName, referenceName } from '../../host/archiver/state/record.js';
+import { countCalls } from './call_counts.js';
+import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import type { SimBatch } from './sim_batch.js';
+import type { SimVolume } from './sim_volume.js';
+
+const NAMES = Array.from({ length: 20 }, (_, nr) => `f${nr}`);
+const REFERENCE = referenceName(0n).slice(0, -'0.0'.length);
+
+async function writeAll(s: Scene, seed: string): Promise<void> {
+  for (const name of NAMES) await s.mount.write(name, bytesOf(seed + name, 100));
+}
+
+async function copyStep(s: Scene, volume: SimVolume): Promise<void> {
+  await s.with(async (ctx) => {
+    const { copy, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
+    await ctx.state.settle(ctx.clock);
+    await seqTimes.tick();
+    await copy.run(ALL_SHARES);
+  }, volume);
+}
+
+void t.test('a first copy describes a file for its plan and for its data', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await writeAll(s, 'a');
+  const volume = s.mount.volume();
+  const calls = countCalls(volume, NAMES.map((name) => s.mount.find(name)));
+  await copyStep(s, volume);
+  t.strictSame(s.copied(...NAMES), NAMES);
+  t.hasStrict(calls, { opens: 0, described: 2 * NAMES.length, recorded: NAMES.length });
+});
+
+for (const isRefused of [false, true]) {
+  void t.test(`a record replaces the last one, with ${isRefused ? 'single' : 'batch'} calls`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await writeAll(s, 'a');
+    await s.once();
+    await writeAll(s, 'b');
+    const volume = s.mount.volume();
+    if (isRefused) (volume.batch as SimBatch).record = (all) => Promise.resolve(all.map(() => false));
+    const calls = countCalls(volume, NAMES.map((name) => s.mount.find(name)));
+    await copyStep(s, volume);
+
+    t.hasStrict(calls, { opens: isRefused ? NAMES.length : 0, recorded: NAMES.length });
+    t.strictSame(s.copied(...NAMES), NAMES);
+    const left = NAMES.map((name) => [...s.mount.find(name).xattrs.keys()])
+      .map((names) => [names.filter(parseRecordName).length,
+        names.filter((name) => name.startsWith(REFERENCE)).length]);
+    t.strictSame(left, NAMES.map(() => [1, 1]), 'one record and one reference');
+  });
+}
