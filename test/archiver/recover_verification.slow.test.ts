@@ -8,13 +8,13 @@ import type { Site } from '../../host/admin/operations/site.js';
 import { verifyRebuild, verifyTree, withContextAt } from '../../host/admin/operations/verify.js';
 import { readPolicy } from '../../host/archiver.js';
 import type { Prewritten } from '../../host/archiver.js';
-import { readWhole } from '../../host/archiver/catalogue/describe.js';
+import { describeOpen } from '../../host/archiver/catalogue/describe.js';
 import type { InodeLine } from '../../host/archiver/catalogue/line.js';
 import { recordsOf } from '../../host/archiver/catalogue/records.js';
 import { addReferences, zeroCounts } from '../../host/archiver/recovery/census.js';
 import { decodeSample } from '../../host/archiver/recovery/checks.js';
 import { compareTree } from '../../host/archiver/recovery/compare_tree.js';
-import { withOpen } from '../../host/archiver/volume/inode_batch.js';
+import { withOpen } from '../../host/archiver/volume/row_pages.js';
 import { QUARANTINE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { archive, command, rebuildIn } from './restore/site.js';
 import { ONE, Scene, bytesOf } from './scene.js';
@@ -97,7 +97,7 @@ async function prewrittenOf({ s, rebuilt, emptyId }: Rig): Promise<Prewritten> {
   for (const ino of cluster.nodes.keys()) {
     if (ino === 1n || cluster.pathsOf(ino).some((path) => path.includes('.scoutfs'))) continue;
 
-    const whole = await s.clock.until(withOpen(volume, ino, (file) => readWhole(volume, file)));
+    const whole = await s.clock.until(withOpen(volume, ino, (file) => describeOpen(volume, file)));
     const line = whole?.inode as InodeLine;
     counts.names += line.links.length;
     addReferences(counts, recordsOf(line));

@@ -13,7 +13,7 @@ import { isManagerXattr } from '../state/record.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import type { Row, RowParts } from '../volume/row.js';
 import { ACLS, rowOf } from '../volume/row.js';
-import { withOpen } from '../volume/row_pages.js';
+import { readPosix } from '../volume/row_pages.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import type { Hole, InodeLine, Xattr } from './line.js';
@@ -123,7 +123,7 @@ Promise<Description | null> {
 
 /** For an error of reading a row: the inode may have been deleted while it was open. */
 export async function unlessDeleted(volume: Volume, ino: bigint, e: unknown): Promise<null> {
-  if (await withOpen(volume, ino, () => Promise.resolve(true)) === null) return null;
+  if (await readPosix(volume, ino) === null) return null;
   throw e;
 }
 

@@ -10,9 +10,10 @@ import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Ledger } from '../state/ledger.js';
 import {
   CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, isRetained, isSameObject, ledgerPath,
-  markExpired, objectName, readLedgerOf,
+  ledgerXattrsIn, markExpired, objectName, readLedgerOf,
 } from '../state/ledger.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
+import type { Row } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
 import type { InodeLine } from './line.js';
 import { xattrMap } from './records.js';
@@ -67,6 +68,13 @@ Promise<void> {
 
   const isErased = !isRetained(theirs) && theirs.copies.length === 0;
   if (isErased && own.dead?.needed !== true) await markExpired(file, since);
+}
+
+/** Whether `addFacts` certainly has nothing to do in a ledger with this row. */
+export function hasFacts(row: Row, { theirs, xattrs }: Facts): boolean {
+  const { dead, uploads } = decodeLedger(theirs.id, ledgerXattrsIn(row));
+  return dead === null && uploads.length === 0 && theirs.purged === undefined &&
+    [...xattrs.keys()].every((name) => row.xattrs.has(name));
 }
 
 export async function addFacts(d: ImportDeps, file: Inode, { theirs, xattrs }: Facts):

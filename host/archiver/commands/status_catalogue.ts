@@ -3,15 +3,14 @@
  * journal, the deferred directories, and the first inodes that the meta index has after the
  * catalogue's cursor.
  */
-import { mapAhead } from '../../util/async.js';
 import { listBatches } from '../catalogue/journal.js';
 import type { CatalogueState } from '../catalogue/state.js';
 import { StateFiles } from '../catalogue/state.js';
 import { parsePartKey, partKey } from '../catalogue/part.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import type { Row } from '../volume/row.js';
+import { mapRows, readPosix } from '../volume/row_pages.js';
 import { STATE_DIR, isStatePath } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { INO_MAX } from '../volume/volume.js';
@@ -82,17 +81,25 @@ export class CatalogueLag {
     for await (const { ino } of volume.inodes(cursor, committedSeq)) {
       if (!ctx.state.isOwnInode(ino) && inos.push(ino) >= INODES_MAX) break;
     }
-    const batch = new InodeBatch(ctx);
-    const times = mapAhead(inos, batch.parallel, (ino) => batch.use(ino, async (file) => {
-      const changedMs = Number(file.posix.ctimeNs / 1_000_000n);
+    const timeOf = async (ino: bigint, row: Row | null): Promise<number | null> => {
+      const posix = row?.posix ?? await readPosix(volume, ino);
+      if (posix === null) return null;
+
+      const changedMs = Number(posix.ctimeNs / 1_000_000n);
       // Reads, staging and release move a file in the index, and leave its line as it is.
       const isKnown =
         cursor.ino === INO_MAX && changedMs <= partMs && !failed.includes(Number(ino));
-      return isKnown || (await pathsOf(volume, file, 1)).some(isStatePath) ? null : changedMs;
-    }).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return partMs;
-    }));
+      if (isKnown) return null;
+
+      const [path] = row?.paths ?? await volume.paths(ino, 1);
+      return path !== undefined && isStatePath(path) ? null : changedMs;
+    };
+    // A whole row from an open inode would fail under a lease.
+    const times = mapRows(ctx, inos, { batchOnly: true, paths: true }, (read) =>
+      timeOf(read.ino, read.needsOpen ? null : read.row).catch((e: unknown) => {
+        if (isFatal(e)) throw e;
+        return partMs;
+      }));
     let [oldestMs, changes] = [Infinity, 0];
     for await (const timeMs of times) {
       if (timeMs === null) continue;

@@ -6,18 +6,17 @@
  *
  * Invariant: marked containers beyond that limit are counted, so a partial result says so.
  */
-import { mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { Ledger } from '../state/ledger.js';
 import {
-  REPAIR, containerOfPath, countsForPolicy, isReadable, lackingTargets, readLedger, readLedgerOf,
+  LEDGER_PARTS, REPAIR, containerOfPath, countsForPolicy, decodeLedger, isReadable, lackingTargets,
+  ledgerXattrsIn, readLedger,
 } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import type { Context } from '../store/context.js';
 import { knownMissingLedgers, missingLedgers } from '../store/live_totals.js';
 import { containersWithoutData } from '../store/no_data.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import { readRows } from '../volume/row_pages.js';
 
 export interface Degraded {
   id: bigint;
@@ -39,19 +38,19 @@ export class DegradedContainers {
   /** @param suspects containers that may have no mark */
   async *read(suspects: Iterable<bigint>): AsyncGenerator<Degraded, void, undefined> {
     const { ctx, ctx: { volume } } = this;
-    const [withoutData, batch] = [new U64Set(), new InodeBatch(ctx)];
+    const withoutData = new U64Set();
     for (const id of suspects) withoutData.add(id);
     for await (const id of containersWithoutData(volume)) withoutData.add(id);
     for (const id of withoutData) {
       const ledger = await readLedger(volume, id);
       if (ledger !== null) yield this.describe(ledger);
     }
-    const marked = mapAhead(this.markedInodes(), batch.parallel, (ino) =>
-      batch.use(ino, async (file) => {
-        const id = containerOfPath((await pathsOf(volume, file, 1))[0]?.toString() ?? '');
-        return id === null || withoutData.has(id) ? null : readLedgerOf(file, id);
-      }));
-    for await (const ledger of marked) if (ledger !== null) yield this.describe(ledger);
+    const marked = readRows(ctx, this.markedInodes(), { ...LEDGER_PARTS, paths: true });
+    for await (const { row } of marked) {
+      const id = containerOfPath(row?.paths[0]?.toString() ?? '');
+      if (row === null || id === null || withoutData.has(id)) continue;
+      yield this.describe(decodeLedger(id, ledgerXattrsIn(row)));
+    }
   }
 
   private async *markedInodes(): AsyncGenerator<bigint, void, undefined> {

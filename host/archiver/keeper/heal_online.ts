@@ -9,7 +9,6 @@
  *   - `more` is set before an object with gaps is written, so that a crash cannot end the repair
  */
 import { assert, errnoError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
 import { ContainerWriter, checksumLine, namesHash } from '../format/container.js';
 import { storedRange } from '../format/container_repack.js';
 import { BLOCK, latin1 } from '../format/tar.js';
@@ -26,7 +25,8 @@ import { readRange as readStored, setFact, upload } from '../store/objects.js';
 import { isOnline } from '../store/thaw_ahead.js';
 import { StallError } from '../targets/stall.js';
 import { collect } from '../targets/target.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Read } from '../volume/row_pages.js';
+import { mapRows, withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
 import { BATCH_DATA_BYTES_MAX } from '../volume/volume.js';
 import type { Placed } from './allotment.js';
@@ -132,12 +132,8 @@ export class OnlineSource {
     const { ctx } = this;
     const writer = new ContainerWriter(String(id), ctx.clock.now(), ctx.pipeline,
       entries.reduce((sum, { segment }) => sum + segment.length, 0));
-    const batch = new InodeBatch(ctx);
-    const ahead = mapAhead(entries, batch.parallel, async (entry) => ({ entry,
-      // After an error, the read below reports it.
-      small: entry.segment.length > BATCH_DATA_BYTES_MAX ? null : await batch.use(entry.ino,
-        (file) => collect(this.read(file, entry.segment)), { readsData: true }).catch(() => null),
-    }));
+    const ahead = mapRows(ctx, entries, { batchOnly: true, dataBytesMax: ctx.tuning.smallBytes },
+      async (read) => ({ entry: read.item, small: await this.readSmall(read) }));
     let isIntact = true;
     for await (const { entry, entry: { header, segment }, small } of ahead) {
       const placed = yield* writer.add(header, small === null ? this.openAndRead(entry) : [small]);
@@ -155,6 +151,17 @@ export class OnlineSource {
     yield* writer.finish();
     const { members, names } = copies.find((copy) => copy.members !== undefined) ?? {};
     return { ...writer.stored, gaps, members, names };
+  }
+
+  /** @returns null for a large member, and after an error, which `openAndRead` then reports */
+  private async readSmall(read: Read<Entry>): Promise<Uint8Array | null> {
+    const { ino, segment, segment: { offset, length } } = read.item;
+    if (length > BATCH_DATA_BYTES_MAX) return null;
+
+    const data = read.needsOpen ? null : read.row?.data?.subarray(offset, offset + length) ?? null;
+    this.ctx.stats.readBytes += data?.length ?? 0;
+    return data ?? await withOpen(this.ctx.volume, ino, (file) => collect(this.read(file, segment)))
+      .catch(() => null);
   }
 
   private async *openAndRead({ ino, segment }: Entry): AsyncGenerator<Uint8Array> {

@@ -3,31 +3,29 @@
  *
  * Invariant: only a file's own record proves its copy.
  */
-import { inBatches, mapAhead } from '../../util/async.js';
+import { inBatches } from '../../util/async.js';
 import type { RestoredRange } from '../state/pending_recovery.js';
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
+import type { Row } from '../volume/row.js';
+import { readRows } from '../volume/row_pages.js';
 
 /** A file that is written after `lastSeq` may never stand still, so it is left to the agent. */
-async function lacksCopy(ctx: Context, file: Inode, lastSeq: bigint): Promise<boolean> {
-  if (file.posix.type !== 'file') return false;
-  const stat = await file.stat();
+function lacksCopy(ctx: Context, row: Row | null, lastSeq: bigint): boolean {
+  if (row?.posix.type !== 'file') return false;
+  const { stat } = row;
   if (stat.size === 0 || stat.offlineBlocks > 0 || stat.dataSeq > lastSeq) return false;
 
-  const view = await inspect(ctx, file, stat);
+  const view = inspectRow(ctx, row);
   return view?.records.length === 0 && !view.isUnverified && view.placement.copies.length > 0;
 }
 
 export async function withoutCopy(ctx: Context, inos: readonly bigint[], lastSeq: bigint):
 Promise<bigint[]> {
-  const batch = new InodeBatch(ctx);
-  const checked = mapAhead(inos, batch.parallel, (ino) =>
-    batch.use(ino, async (file) => (await lacksCopy(ctx, file, lastSeq) ? ino : null)));
-
   const uncopied: bigint[] = [];
-  for await (const ino of checked) if (ino !== null) uncopied.push(ino);
+  for await (const { ino, row } of readRows(ctx, inos, VIEW_PARTS)) {
+    if (lacksCopy(ctx, row, lastSeq)) uncopied.push(ino);
+  }
   return uncopied;
 }
 

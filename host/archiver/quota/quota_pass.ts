@@ -18,9 +18,9 @@ import { Cursor, endOf, shareOf } from '../state/cursor.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Position } from '../volume/volume.js';
-import { chargeInBatch, chargeInode } from './charge.js';
+import { chargeInode, chargePage } from './charge.js';
 
 export const QUOTA_CURSOR = 'quota';
 /** Small, because the totals change only with the commit after a batch. */
@@ -137,17 +137,22 @@ export class QuotaPass {
   private async visitInBatch(inos: readonly bigint[]): Promise<readonly bigint[]> {
     const { ctx } = this;
     if (inos.length === 0 || ctx.volume.batch === null || this.isBatching) return inos;
-    const batch = new InodeBatch(ctx);
     const left = new Set(inos);
     let isLate = false;
+    const chargeAll = async (): Promise<void> => {
+      const free = inos.filter((ino) => !this.visiting.has(ino) && !this.isWaitedFor(ino));
+      for await (const page of rowPages(ctx, free, { batchOnly: true })) {
+        ctx.stop.check();
+        if (isLate) return;
+        await chargePage(ctx, page, (ino, hasChanged) => {
+          this.hasChanges ||= hasChanged;
+          left.delete(ino);
+        });
+      }
+    };
+
     this.isBatching = true;
-    const work = forEachLimit(inos, batch.parallel, async (ino) => {
-      ctx.stop.check();
-      if (isLate || this.visiting.has(ino) || this.isWaitedFor(ino)) return;
-      const changed = await chargeInBatch(batch, ino);
-      this.hasChanges ||= changed === true;
-      if (changed !== null) left.delete(ino);
-    }).finally(() => { this.isBatching = false; });
+    const work = chargeAll().finally(() => { this.isBatching = false; });
     // One inode's cluster lock can block a whole call. A late change is safe: it is conditional.
     await ctx.stop.waitFor(work, VISIT_LIMIT_MS);
     isLate = true;

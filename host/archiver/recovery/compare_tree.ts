@@ -9,7 +9,7 @@
  *   - memory holds at most `LISTED_MAX` names for each directory of the current path
  */
 import { mapAhead } from '../../util/async.js';
-import { HOLELESS_PARTS, describeOpen } from '../catalogue/describe.js';
+import { HOLELESS_PARTS, lineOf } from '../catalogue/describe.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { isUncopied, xattrMap } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
@@ -19,11 +19,12 @@ import { joinPath } from '../restore/listed.js';
 import { namesOf, pathOf } from '../restore/report.js';
 import type { Item } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
-import { CONFLICT, readConflict } from '../state/record.js';
+import { CONFLICT, RECORD_PARTS } from '../state/record.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode, Volume } from '../volume/volume.js';
+import type { Row } from '../volume/row.js';
+import { RowLookup, tasksAhead } from '../volume/row_pages.js';
+import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
 /** The further names of a directory are looked up singly. */
@@ -59,8 +60,8 @@ export interface CompareOptions {
   listedMax?: number;
   /** Gets each name, in the order of the walk. */
   onCompared?(name: ComparedName): void;
-  /** Gets each inode that is found. It can run more than once for a name. */
-  onInode?(file: Inode): Promise<void>;
+  /** Gets each inode that is found, with `RECORD_PARTS`. */
+  onInode?(row: Row): void;
 }
 
 /** A directory of the volume. */
@@ -118,37 +119,19 @@ async function* namesWithParents(volume: Volume, snapshot: Snapshot, root: Inode
 }
 
 /** Whether the volume has that very inode, under any name, and no older than the line. */
-async function hasInode(batch: InodeBatch, inode: InodeLine): Promise<boolean> {
-  return await batch.use(BigInt(inode.ino), async (file) => {
-    if (!hasType(file.posix.mode, inode)) return false;
-    if (typeOf(inode) === 'file' && file.posix.mtimeNs < inode.mtime) return false;
-
-    const own = await describeOpen(batch.volume, file, HOLELESS_PARTS);
-    return own?.inode.crtime === inode.crtime;
-  }) ?? false;
+async function hasInode(lines: RowLookup, inode: InodeLine): Promise<boolean> {
+  const own = lineOf(await lines.get(BigInt(inode.ino)));
+  if (own === null || !hasType(own.mode, inode)) return false;
+  return own.crtime === inode.crtime && (typeOf(inode) !== 'file' || own.mtime >= inode.mtime);
 }
 
-async function differenceOf(file: Inode, inode: InodeLine): Promise<DifferenceKind | 'none'> {
-  if (!hasType(file.posix.mode, inode)) return 'missing';
-  if (typeOf(inode) !== 'file') return 'none';
-  if (file.posix.mtimeNs < inode.mtime) return 'outdated';
+function differenceOf(row: Row | null, inode: InodeLine): DifferenceKind | null {
+  if (row === null || !hasType(row.posix.mode, inode)) return 'missing';
+  if (typeOf(inode) !== 'file') return null;
+  if (row.posix.mtimeNs < inode.mtime) return 'outdated';
 
   // No earlier step reports an offline file whose conflict is in the dump already.
-  const hasConflict = xattrMap(inode).has(CONFLICT) && await readConflict(file) !== null;
-  return hasConflict ? 'conflict' : 'none';
-}
-
-async function compareName(batch: InodeBatch, item: Item, parent: Listing | null,
-  o: CompareOptions): Promise<ComparedName> {
-  const ino = await lookUp(batch.volume, parent, item);
-  const found = ino === null ? null : await batch.use(ino, async (file) => {
-    await o.onInode?.(file);
-    return await differenceOf(file, item.inode);
-  });
-
-  const isExpected = found === 'none' || (item.path === null && o.hasStrays !== true) ||
-    (o.mayBeAhead === true && await hasInode(batch, item.inode));
-  return { item, dirIno: parent?.ino ?? null, ino, kind: isExpected ? null : found ?? 'missing' };
+  return xattrMap(inode).has(CONFLICT) && row.xattrs.has(CONFLICT) ? 'conflict' : null;
 }
 
 /** What the catalogue has and the volume lacks. The entries of a missing directory are omitted. */
@@ -156,9 +139,22 @@ export async function* compareTree(volume: Volume, snapshot: Snapshot, o: Compar
 AsyncGenerator<TreeDifference, void, undefined> {
   if (snapshot.root === null) return;
 
-  const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
+  const d = { volume, tuning: DEFAULT_TUNING };
+  // Opening a file would break its lease.
+  const rows = new RowLookup(d, { ...RECORD_PARTS, evenIfOpen: true });
+  const lines = new RowLookup(d, { ...HOLELESS_PARTS, evenIfOpen: true });
+  const compareName = async (item: Item, parent: Listing | null): Promise<ComparedName> => {
+    const ino = await lookUp(volume, parent, item);
+    const row = ino === null ? null : await rows.get(ino);
+    if (row !== null) o.onInode?.(row);
+
+    const kind = differenceOf(row, item.inode);
+    const isExpected = kind === null || (item.path === null && o.hasStrays !== true) ||
+      (o.mayBeAhead === true && await hasInode(lines, item.inode));
+    return { item, dirIno: parent?.ino ?? null, ino, kind: isExpected ? null : kind };
+  };
   const names = mapAhead(namesWithParents(volume, snapshot, snapshot.root, o.listedMax),
-    batch.parallel, ({ item, parent }) => compareName(batch, item, parent, o));
+    tasksAhead(d), ({ item, parent }) => compareName(item, parent));
 
   let missingDir: string | null = null;
   for await (const name of names) {

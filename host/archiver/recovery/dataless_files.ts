@@ -8,8 +8,7 @@
  *   - unless it is exempt, it is reported first, because a second run cannot tell what it was
  */
 import { pathText } from '../../env/os/path_bytes.js';
-import { mapAhead } from '../../util/async.js';
-import { describeOpen } from '../catalogue/describe.js';
+import { LINE_PARTS, describeRow } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
@@ -24,10 +23,12 @@ import { Rows } from '../spill/rows.js';
 import { SpillMap } from '../spill/spill_map.js';
 import { hasJumped } from '../state/counters.js';
 import { START } from '../state/cursor.js';
-import { readRecords, recordFor } from '../state/record.js';
-import { InodeBatch, withOpen } from '../volume/inode_batch.js';
+import { RECORD_PARTS, recordFor, recordsIn } from '../state/record.js';
+import type { Row } from '../volume/row.js';
+import { rowOf } from '../volume/row.js';
+import { mapRows, withOpen } from '../volume/row_pages.js';
 import { isStatePath } from '../volume/state_paths.js';
-import type { Inode, Volume } from '../volume/volume.js';
+import type { Volume } from '../volume/volume.js';
 import type { LossListener } from './check_files.js';
 import type { Suspect } from './reused_blocks.js';
 import { stepsFor } from './reused_blocks.js';
@@ -41,26 +42,31 @@ export interface Dataless {
   paths: Buffer[];
 }
 
-export async function lacksData(file: Inode): Promise<boolean> {
-  if (file.posix.type !== 'file') return false;
-  const stat = await file.stat();
+/** It needs `RECORD_PARTS`. */
+export function lacksData(row: Row | null): boolean {
+  if (row?.posix.type !== 'file') return false;
+  const { stat } = row;
   return stat.offlineBlocks > 0 && stat.onlineBlocks === 0 &&
-    recordFor(await readRecords(file), stat) === null;
+    recordFor(recordsIn(row), stat) === null;
+}
+
+async function stillLacksData(volume: Volume, ino: bigint): Promise<boolean> {
+  return lacksData(await withOpen(volume, ino, (file) => rowOf(volume, file, RECORD_PARTS)));
 }
 
 /** A file that was staged after the load has a later meta seq, and a record. */
-async function isOnlineSinceDump(file: Inode, seq: bigint): Promise<boolean> {
-  if (file.posix.type !== 'file') return false;
-  const stat = await file.stat();
+function isOnlineSinceDump(row: Row | null, seq: bigint): boolean {
+  if (row?.posix.type !== 'file') return false;
+  const { stat } = row;
   if (stat.onlineBlocks === 0 || !hasJumped(stat.dataSeq, seq)) return false;
 
-  return hasJumped(stat.metaSeq, seq) || recordFor(await readRecords(file), stat) === null;
+  return hasJumped(stat.metaSeq, seq) || recordFor(recordsIn(row), stat) === null;
 }
 
 async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | null> {
-  await using file = await volume.open(ino);
-  if (file === null || !await lacksData(file)) return null;
-  const own = (await describeOpen(volume, file))?.inode;
+  const row = await withOpen(volume, ino, (file) => rowOf(volume, file, LINE_PARTS));
+  if (!lacksData(row)) return null;
+  const own = describeRow(row)?.inode;
   const paths = (await volume.paths(ino)).filter((path) => !isStatePath(path));
   return own === undefined || paths.length === 0 ? null : { own, paths };
 }
@@ -89,15 +95,11 @@ export class DatalessFiles implements AsyncDisposable {
   /** Finds the files and their last archived versions. It changes nothing. */
   async find(): Promise<void> {
     const { volume, tree: { recovery, holdings, pins: { ctx } } } = this;
-    const batch = new InodeBatch(ctx);
     const seq = await ctx.state.settle(ctx.clock);
-    const isDataless = async (file: Inode): Promise<boolean> => {
-      if (await isOnlineSinceDump(file, seq)) this.hasDumpedBlocks = true;
-      return await lacksData(file);
-    };
-    const found = mapAhead(volume.inodes(START, seq), batch.parallel, async ({ ino }) =>
-      (await batch.use(ino, isDataless) === true
-        ? await batch.single(() => datalessFile(volume, ino)) : null));
+    const found = mapRows(ctx, volume.inodes(START, seq), RECORD_PARTS, async ({ ino, row }) => {
+      if (isOnlineSinceDump(row, seq)) this.hasDumpedBlocks = true;
+      return lacksData(row) ? await datalessFile(volume, ino) : null;
+    });
     for await (const file of found) {
       if (file !== null) await this.files.add([encodeNames(file.paths)], file);
     }
@@ -133,7 +135,7 @@ export class DatalessFiles implements AsyncDisposable {
     const reported = new InoBitmap();
     for await (const { own, own: { ino }, paths } of this.all()) {
       if (!this.unarchived.has(ino) || !lost.has(ino)) continue;
-      if (await withOpen(this.volume, BigInt(ino), lacksData) !== true) continue;
+      if (!await stillLacksData(this.volume, BigInt(ino))) continue;
 
       if (recordsOf(own).length === 0 && recovery.exempt?.has(own, paths) === true) {
         recovery.exempt.count(ino);
@@ -196,8 +198,7 @@ export class DatalessFiles implements AsyncDisposable {
     for (const path of await volume.paths(ino)) {
       await inParent(root, splitPath(path), async (parent, name) => {
         await using entry = await parent.openEntry(name);
-        const isUnchanged = (await entry.inode()).ino === ino &&
-          (await withOpen(volume, ino, lacksData)) === true;
+        const isUnchanged = (await entry.inode()).ino === ino && await stillLacksData(volume, ino);
         if (isUnchanged) await parent.unlink(name);
       }).catch((e: unknown) => {
         rethrowIfFatal(e);

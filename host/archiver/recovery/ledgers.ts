@@ -9,22 +9,22 @@
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
+import { Gate, mapAhead } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
 import { ledgersAfter } from '../catalogue/earlier.js';
 import type { AdoptDeps } from '../catalogue/enter_parts.js';
 import { Inventory } from '../catalogue/inventory.js';
 import type { ImportDeps } from '../catalogue/ledger_lines.js';
 import {
-  addFacts, factsOf, importLedger, ledgerIn, ledgerLines,
+  addFacts, factsOf, hasFacts, importLedger, ledgerIn, ledgerLines,
 } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  REPAIR, countsForPolicy, isReadable, isRetained, isSameObject, ledgerDir, ledgerEntries,
-  ledgerPath, objectName, readLedgerOf, storedOf,
+  LEDGER_PARTS, REPAIR, countsForPolicy, decodeLedger, isReadable, isRetained, isSameObject,
+  ledgerDir, ledgerEntries, ledgerPath, ledgerXattrsIn, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
@@ -32,34 +32,35 @@ import { holds } from '../store/inspect.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { RowLookup, readRows, tasksAhead, withOpen } from '../volume/row_pages.js';
 import type { Created, Inode, NewFile, Volume } from '../volume/volume.js';
 
-/** The results of a repeatable task for each ledger, one directory after another. */
-export async function* mapLedgers<T>(volume: Volume, task: (file: Inode, id: bigint) => Promise<T>):
-AsyncGenerator<T, void, undefined> {
-  const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
-  const results = mapAhead(ledgerEntries(volume), batch.parallel,
-    ({ id, ino }) => batch.use(ino, (file) => task(file, id)));
-  for await (const result of results) if (result !== null) yield result;
+/** The xattrs of each ledger, one directory after another. */
+export async function* allLedgers(volume: Volume):
+AsyncGenerator<{ id: bigint; xattrs: Map<string, Buffer> }, void, undefined> {
+  const reads = readRows({ volume, tuning: DEFAULT_TUNING }, ledgerEntries(volume), LEDGER_PARTS);
+  for await (const { item: { id }, row } of reads) {
+    if (row !== null) yield { id, xattrs: ledgerXattrsIn(row) };
+  }
 }
 
 /** `importLedger` with batch calls. An archive of large files has a ledger for each of them. */
 class LedgerImporter {
-  readonly batch: InodeBatch;
+  private readonly rows: RowLookup;
+  private readonly slots = new Gate(DEFAULT_TUNING.fileParallel);
   private readonly creates: Coalescer<NewFile, Created | null>;
   private readonly directories = new Map<string, Promise<bigint | null>>();
 
   constructor(private readonly d: ImportDeps) {
-    this.batch = new InodeBatch({ volume: d.volume, tuning: DEFAULT_TUNING });
+    this.rows = new RowLookup({ volume: d.volume, tuning: DEFAULT_TUNING }, LEDGER_PARTS);
     this.creates = new Coalescer(DEFAULT_TUNING.callInodes,
       async (files) => await d.volume.batch?.create(files) ?? files.map(() => null));
   }
 
   async import(id: bigint, line: InodeLine): Promise<boolean> {
-    const [{ d, batch, directories }, path] = [this, ledgerDir(id)];
+    const [{ d, slots, directories }, path] = [this, ledgerDir(id)];
     const facts = factsOf(d, id, line);
-    const singly = (): Promise<boolean> => batch.single(() => importLedger(d, id, line));
+    const singly = (): Promise<boolean> => slots.run(() => importLedger(d, id, line));
     const known = directories.get(path);
     if (known === undefined) {
       // The single calls also create the directory.
@@ -76,7 +77,11 @@ class LedgerImporter {
         ({ name: Buffer.from(name, 'latin1'), value })),
     });
     if (created === null) return singly();
-    await batch.use(created.ino, (file) => addFacts(d, file, facts));
+
+    const row = await this.rows.get(created.ino);
+    if (row !== null && !hasFacts(row, facts)) {
+      await slots.run(() => withOpen(d.volume, row.ino, (file) => addFacts(d, file, facts)));
+    }
     return created.isNew;
   }
 
@@ -93,7 +98,8 @@ async function importLines(d: AdoptDeps,
 Promise<number> {
   let [done, added] = [0, 0];
   const importer = new LedgerImporter(d);
-  const imports = mapAhead(lines, importer.batch.parallel, ([id, line]) =>
+  const ahead = tasksAhead({ volume: d.volume, tuning: DEFAULT_TUNING });
+  const imports = mapAhead(lines, ahead, ([id, line]) =>
     importer.import(id, line).catch((e: unknown) => {
       if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
       d.log.warn(asScoutfsError(e).message);
@@ -146,13 +152,14 @@ async function retireExpired({ volume, clock }: AdoptDeps, store: PartStore, new
 Promise<void> {
   if (!newest.chain.complete || newest.chain.gaps.length > 0) return;
 
-  for await (const ledger of mapLedgers(volume, readLedgerOf)) {
+  for await (const { id, xattrs } of allLedgers(volume)) {
+    const ledger = decodeLedger(id, xattrs);
     for (const copy of await expiredCopies(ledger, newest)) {
       const target = store.reachable.find(({ name }) => name === copy.target);
       const failure = await target?.stat(copy.key).then(() => null, failureOf);
       if (failure !== 'missing' || await isNeededCopy(volume, ledger, copy)) continue;
 
-      await using file = await volume.openPath(ledgerPath(ledger.id));
+      await using file = await volume.openPath(ledgerPath(id));
       await file?.setXattr(objectName('old', copy), encodeJson({ since: nowMs(clock) }), 'create');
     }
   }
@@ -199,9 +206,9 @@ Promise<number> {
       }
       return found;
     };
-    for await (const ledger of mapLedgers(d.volume, readLedgerOf)) {
+    for await (const { id, xattrs } of allLedgers(d.volume)) {
+      const ledger = decodeLedger(id, xattrs);
       if ((await unlisted(ledger)).length === 0) continue;
-      const { id } = ledger;
       await using file = await d.volume.openPath(ledgerPath(id));
       if (file === null) continue;
       for (const copy of await unlisted(await readLedgerOf(file, id))) {

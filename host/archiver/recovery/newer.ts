@@ -11,9 +11,9 @@
  *   - an entry that the archive has not changed since the base keeps the volume's changes
  */
 import { hash } from 'node:crypto';
-import { mapAhead } from '../../util/async.js';
+import { Gate, mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
-import { describe } from '../catalogue/describe.js';
+import { LINE_PARTS, describeRow, unlessDeleted } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -35,7 +35,7 @@ import { containerTimeMs } from '../state/ledger.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { RowLookup, tasksAhead } from '../volume/row_pages.js';
 import { isStatePath } from '../volume/state_paths.js';
 import type { Fork } from './fork.js';
 import { provesDeletions } from './fork.js';
@@ -148,11 +148,15 @@ export class Difference {
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
   private lacking = new U64Set();
-  private readonly batch: InodeBatch;
+  private readonly lines: RowLookup;
+  private readonly stats: RowLookup;
+  private readonly slots: Gate;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
     { base, isLate, isResumed, isUnused }: DifferenceOptions) {
-    this.batch = new InodeBatch(ctx);
+    this.lines = new RowLookup(ctx, LINE_PARTS);
+    this.stats = new RowLookup(ctx);
+    this.slots = new Gate(ctx.tuning.fileParallel);
     this.base = base;
     this.isLate = isLate;
     this.isResumed = isResumed;
@@ -230,7 +234,9 @@ export class Difference {
 
   /** An inode of the volume as it is now. */
   async lineOf(ino: number | bigint): Promise<InodeLine | null> {
-    return (await describe(this.batch, Number(ino)))?.inode ?? null;
+    const row = await this.lines.get(BigInt(ino))
+      .catch((e: unknown) => unlessDeleted(this.ctx.volume, BigInt(ino), e));
+    return describeRow(row)?.inode ?? null;
   }
 
   /** Those outside the quarantine and the rest of the manager's state. */
@@ -315,7 +321,7 @@ export class Difference {
 
   /** The bitmaps are complete when it ends. */
   async *find(): AsyncGenerator<Newer, void, undefined> {
-    const { batch: { parallel }, ctx: { clock, state, volume } } = this;
+    const [{ clock, state, volume }, parallel] = [this.ctx, tasksAhead(this.ctx)];
     // A lookup sorts the set, so none may happen while it grows.
     const lacking = new U64Set();
     const ofCatalogue = mapAhead(this.allSteps(), parallel, async ({ kind, item }) =>
@@ -452,14 +458,15 @@ export class Difference {
   /** A doubtful change is kept only as a conflict, which names its path. */
   private async changeOf({ ino }: Pick<InodeLine, 'ino'>): Promise<'none' | 'doubtful' | 'local'> {
     const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
-    const found = await this.batch.use(BigInt(ino), async (file) =>
-      ({ ...await file.stat(), ctimeNs: file.posix.ctimeNs })).catch(() => null);
-    if (found === null || found.metaSeq > lastSharedSeq) return 'local';
-    if (found.metaSeq <= coveredSeq) return 'none';
+    const row = await this.stats.get(BigInt(ino)).catch(() => null);
+    // Single calls cannot read the meta seq of a symlink or a special file, and leave it 0.
+    const metaSeq = row?.stat.metaSeq ?? 0n;
+    if (row === null || (metaSeq === 0n && !row.isAtomic) || metaSeq > lastSharedSeq) return 'local';
+    if (metaSeq <= coveredSeq) return 'none';
 
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
     const { timeMs } = this.snapshot.chain.head;
-    const changedMs = Number(found.ctimeNs / 1_000_000n);
+    const changedMs = Number(row.posix.ctimeNs / 1_000_000n);
     if (!isLoaded) return this.ctx.now() < timeMs || changedMs > timeMs ? 'local' : 'none';
 
     // Either a rollback has preceded the load, or the clock was ahead.
@@ -471,7 +478,7 @@ export class Difference {
   }
 
   private async lineAt(path: Buffer): Promise<InodeLine | null> {
-    const ino = await this.batch.single(async () => {
+    const ino = await this.slots.run(async () => {
       await using inode =
         await unless(this.ctx.volume.openPath(path), 'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
       return inode?.ino;

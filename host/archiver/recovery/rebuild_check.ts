@@ -11,20 +11,19 @@
  * Invariant: it changes no file, and needs nothing from the run that has rebuilt the volume.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { mapAhead } from '../../util/async.js';
-import { readWhole } from '../catalogue/describe.js';
+import { inBatches } from '../../util/async.js';
+import { LINE_PARTS, lineOf } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { isUncopied } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { START } from '../state/cursor.js';
-import { TOTALS_ID, readRecords } from '../state/record.js';
+import { RECORD_PARTS, TOTALS_ID, recordsIn } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import type { Row } from '../volume/row.js';
+import { readRows } from '../volume/row_pages.js';
 import { QUARANTINE_DIR, STATE_DIR, isQuarantined } from '../volume/state_paths.js';
-import type { Inode } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import type { Census, Counts } from './census.js';
 import { SAMPLED_INODES, Sample, addReferences, zeroCounts } from './census.js';
@@ -58,7 +57,6 @@ const linkTexts = ({ links }: InodeLine): string[] =>
 
 /** Call `compare` first, then `reconcile`, then `compareSample`. */
 export class RebuildCheck {
-  private readonly batch: InodeBatch;
   private readonly lastIno: bigint;
   private readonly expected: Counts;
   private readonly sample: Sample<SampledInode>;
@@ -72,7 +70,6 @@ export class RebuildCheck {
 
   /** @param census null if `rebuild` has created every inode */
   constructor(private readonly ctx: Context, private readonly census: Census | null) {
-    this.batch = new InodeBatch(ctx);
     this.lastIno = BigInt(census?.lastIno ?? ROOT_INO);
     this.expected = { ...census?.counts ?? zeroCounts() };
     this.sample = new Sample(ctx.random, SAMPLED_INODES);
@@ -82,7 +79,7 @@ export class RebuildCheck {
   compare(snapshot: Snapshot): AsyncGenerator<TreeDifference, void, undefined> {
     return compareTree(this.ctx.volume, snapshot, {
       hasStrays: true,
-      onInode: (file) => this.countReferences(file),
+      onInode: (row) => { this.countReferences(row); },
       onCompared: (name) => { this.noteCompared(name); },
     });
   }
@@ -111,9 +108,11 @@ export class RebuildCheck {
     expected.inodes += exact.lines.size + others.size;
     found.inodes += exact.inos.size + others.size;
 
-    const counting = mapAhead(others, this.batch.parallel,
-      (ino) => this.batch.use(BigInt(ino), (file) => this.countReferences(file)));
-    while ((await counting.next()).done !== true);
+    for await (const inos of inBatches(others, this.ctx.tuning.batchFiles)) {
+      for await (const { row } of readRows(this.ctx, inos.map(BigInt), RECORD_PARTS)) {
+        if (row !== null) this.countReferences(row);
+      }
+    }
 
     // The index also has an inode that no directory names.
     const lastSeq = await state.settle(clock);
@@ -130,14 +129,14 @@ export class RebuildCheck {
   }
 
   /** @returns an entry for each sampled inode; its `fields` are empty if it is correct */
-  compareSample(): AsyncGenerator<FieldDifference, void, undefined> {
+  async *compareSample(): AsyncGenerator<FieldDifference, void, undefined> {
     const ofCensus = (this.census?.sample ?? [])
       .map((line) => ({ ino: BigInt(line.ino), line, nlink: line.links.length }));
 
-    return mapAhead([...ofCensus, ...this.sample.items], this.batch.parallel, async (sampled) => {
-      const fields = await this.batch.use(sampled.ino, (file) => this.fieldsOf(file, sampled));
-      return { ino: sampled.ino, fields: fields ?? ['names'] };
-    });
+    const all = [...ofCensus, ...this.sample.items];
+    for await (const { item, row } of readRows(this.ctx, all, { ...LINE_PARTS, paths: true })) {
+      yield { ino: item.ino, fields: this.fieldsOf(row, item) };
+    }
   }
 
   private noteCompared({ item: { inode, nlink, path }, dirIno, ino, kind }: ComparedName): void {
@@ -154,13 +153,12 @@ export class RebuildCheck {
     this.exact.lines.add(inode.ino);
   }
 
-  private async countReferences(file: Inode): Promise<void> {
-    if (file.ino <= this.lastIno || file.posix.type !== 'file') return;
+  private countReferences(row: Row): void {
+    const ino = Number(row.ino);
+    if (row.ino <= this.lastIno || row.posix.type !== 'file' || this.counted.has(ino)) return;
 
-    const records = await readRecords(file);
-    if (this.counted.has(Number(file.ino))) return;
-    this.counted.add(Number(file.ino));
-    addReferences(this.expected, records);
+    this.counted.add(ino);
+    addReferences(this.expected, recordsIn(row));
   }
 
   private async forEachName(dirIno: bigint, use: (dirIno: bigint, ino: bigint) => void):
@@ -184,10 +182,9 @@ export class RebuildCheck {
     return totals;
   }
 
-  private async fieldsOf(file: Inode, { ino, line, nlink }: SampledInode): Promise<string[]> {
-    const { volume } = this.ctx;
-    const own = (await readWhole(volume, file))?.inode;
-    if (own === undefined) return ['names'];
+  private fieldsOf(row: Row | null, { ino, line, nlink }: SampledInode): string[] {
+    const own = lineOf(row);
+    if (row === null || own === null) return ['names'];
 
     const isNew = ino > this.lastIno;
     // A rebuild omits the names in the manager's state, and `compare` has checked all others.
@@ -196,7 +193,7 @@ export class RebuildCheck {
     const fields = [...differingFields(own, line, isNew), ...hasLinks ? [] : ['names']];
 
     // A stale journal was moved there, which the report says.
-    if (fields.length > 0 && (await pathsOf(volume, file, nlink)).some(isQuarantined)) return [];
+    if (fields.length > 0 && row.paths.some(isQuarantined)) return [];
 
     const isChanged = typeOf(line) === 'directory' && this.changedDirs.has(Number(ino));
     return fields.filter((field) => !isChanged || (field !== 'mtime' && field !== 'ctime'));

@@ -10,7 +10,6 @@ import { withDataSeq } from '../../api/batch.js';
 import { Coalescer } from '../../util/coalescer.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
-import { InodeBatch } from '../volume/inode_batch.js';
 import type { Created, InodeState, NewFile, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import { restoredXattrs } from './attributes.js';
@@ -64,11 +63,12 @@ function isAsCreated({ posix, stat, xattrs }: InodeState, file: NewFile): boolea
 }
 
 export class BatchFiles {
-  private readonly existing: InodeBatch;
+  private readonly existing: Coalescer<bigint, InodeState | null>;
   private readonly calls: Coalescer<NewFile, Created | null>;
 
   constructor(private readonly volume: Volume) {
-    this.existing = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
+    this.existing = new Coalescer(DEFAULT_TUNING.callInodes,
+      async (inos) => await volume.batch?.describe(inos, 0) ?? inos.map(() => null));
     this.calls = new Coalescer(CALL_FILES,
       async (files) => await volume.batch?.create(files) ?? files.map(() => null));
   }
@@ -84,7 +84,7 @@ export class BatchFiles {
     if (file === null) return null;
     const created = await this.calls.request(file);
     if (created === null || created.isNew) return created;
-    const found = await this.existing.describe(created.ino, false);
-    return found !== null && isAsCreated(found.state, file) ? created : null;
+    const found = await this.existing.request(created.ino);
+    return found !== null && isAsCreated(found, file) ? created : null;
   }
 }

@@ -14,7 +14,7 @@ import { State } from '../state/state.js';
 import { ON_FILE } from '../state/xattrs.js';
 import { typeOf } from '../volume/file_type.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, decodeFlags } from '../volume/gateway.js';
-import { withOpen } from '../volume/inode_batch.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Volume } from '../volume/volume.js';
 import type { TreeFile } from './tree.js';
 

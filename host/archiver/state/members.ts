@@ -5,16 +5,16 @@
  * A search sees committed changes only. Before acting on an empty result, the caller reads the
  * ledger and then calls `State.settle`.
  */
-import { mapAhead } from '../../util/async.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode, Volume } from '../volume/volume.js';
+import { DEFAULT_TUNING } from '../tuning.js';
+import type { Row } from '../volume/row.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { Volume } from '../volume/volume.js';
 import { REPAIR, containerOfInode } from './ledger.js';
-import type { Segment } from './record.js';
+import type { FileRecord, Segment } from './record.js';
 import {
-  TOTALS_ID, readConflict, readRecords, recordFor, recordName, referenceName,
+  CONFLICT, RECORD_PARTS, TOTALS_ID, decodeConflict, readRecords, recordFor, recordName, recordsIn,
+  referenceName, setReferences,
 } from './record.js';
-
-const BATCH_TUNING = { fileParallel: 8, callInodes: 128, smallBytes: 0 };
 
 export interface Member {
   ino: bigint;
@@ -31,29 +31,44 @@ export interface Members {
   isUncertain: boolean;
 }
 
+function addMembers(members: Members, row: Row, id: bigint): void {
+  const [{ ino, stat }, records] = [row, recordsIn(row)];
+  const current = recordFor(records, stat);
+  if (current === null && stat.offlineBlocks > 0) members.isUncertain = true;
+
+  const conflict = records.some((record) => record !== current) ? row.xattr(CONFLICT) : null;
+  const kept = conflict === null ? [] : decodeConflict(conflict).kept;
+  for (const record of records) {
+    const isCurrent = record === current;
+    const isOnlyArchived = isCurrent ? stat.offlineBlocks > 0 : kept.includes(recordName(record));
+    for (const segment of record.segments) {
+      if (segment.container === id) members.files.push({ ino, segment, isCurrent, isOnlyArchived });
+    }
+  }
+}
+
 /** @throws when a record cannot be read: the container may then still be needed */
 export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
   const members: Members = { files: [], isUncertain: false };
-  const batch = new InodeBatch({ volume, tuning: BATCH_TUNING });
-  const membersIn = async (file: Inode): Promise<Member[]> => {
-    const { ino } = file;
-    if (file.posix.type !== 'file') return [];
-    const [stat, records] = [await file.stat(), await readRecords(file)];
-    const current = recordFor(records, stat);
-    if (current === null && stat.offlineBlocks > 0) members.isUncertain = true;
-    const kept = records.some((r) => r !== current) ? (await readConflict(file))?.kept ?? [] : [];
-    return records.flatMap((record) => record.segments.filter((s) => s.container === id)
-      .map((segment): Member => ({ ino, segment, isCurrent: record === current,
-        isOnlyArchived: record === current ? stat.offlineBlocks > 0
-          : kept.includes(recordName(record)) })));
-  };
-  const found = mapAhead(volume.search(referenceName(id)), batch.parallel, (ino) =>
-    batch.use(ino, membersIn));
-  for await (const files of found) {
-    if (files === null) members.isUncertain = true;
-    else members.files.push(...files);
+  const inos = volume.search(referenceName(id));
+  for await (const page of rowPages({ volume, tuning: DEFAULT_TUNING }, inos, RECORD_PARTS)) {
+    for (const { row } of page) {
+      if (row === null) members.isUncertain = true;
+      else if (row.posix.type === 'file') addMembers(members, row, id);
+    }
   }
   return members;
+}
+
+/** Sets the references of a file's current record again, if its row lacks one. */
+export async function restoreReferences(volume: Volume, row: Row, { segments }: FileRecord):
+Promise<void> {
+  if (segments.every(({ container }) => row.xattrs.has(referenceName(container)))) return;
+
+  await withOpen(volume, row.ino, async (file) => {
+    const record = recordFor(await readRecords(file), await file.stat());
+    if (record !== null) await setReferences(file, [record]);
+  });
 }
 
 export function isNeeded(members: Members): boolean {

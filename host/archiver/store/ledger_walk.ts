@@ -4,12 +4,11 @@
  * Invariant: the walk reads ahead, so its results can be arbitrarily old. A caller reads a ledger
  * again before it changes the ledger or an object.
  */
-import { mapAhead } from '../../util/async.js';
 import type { Ledger } from '../state/ledger.js';
-import { ledgerEntries, readLedgerOf } from '../state/ledger.js';
+import { LEDGER_PARTS, decodeLedger, ledgerEntries, ledgerXattrsIn } from '../state/ledger.js';
 import type { LedgerEntry } from '../state/ledger_dirs.js';
-import { isFatal } from '../stop.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { ignoreUnlessFatal } from '../stop.js';
+import { readRows } from '../volume/row_pages.js';
 import type { Context } from './context.js';
 
 export interface WalkedLedger extends LedgerEntry {
@@ -20,18 +19,20 @@ export interface WalkedLedger extends LedgerEntry {
 }
 
 /** @param entries by default, all */
-export function walkLedgers(ctx: Context,
+export async function* walkLedgers(ctx: Context,
   entries: AsyncIterable<LedgerEntry> | LedgerEntry[] = ledgerEntries(ctx.volume)):
-AsyncIterable<WalkedLedger> {
-  const batch = new InodeBatch(ctx);
-  return mapAhead(entries, batch.parallel, async ({ id, ino }) => {
+AsyncGenerator<WalkedLedger, void, undefined> {
+  for await (const read of readRows(ctx, entries, LEDGER_PARTS)) {
     ctx.stop.check();
-    const found = await batch.use(ino, async (file) =>
-      ({ id, ino, ledger: await readLedgerOf(file, id), isPadded: file.posix.size > 0 }))
-      .catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        return null;
-      });
-    return found ?? { id, ino, ledger: null, isPadded: false };
-  });
+    const { id, ino } = read.item;
+    const walked: WalkedLedger = { id, ino, ledger: null, isPadded: false };
+    try {
+      const { row } = read;
+      walked.ledger = row && decodeLedger(id, ledgerXattrsIn(row));
+      walked.isPadded = row !== null && row.posix.size > 0;
+    } catch (e) {
+      ignoreUnlessFatal(e);
+    }
+    yield walked;
+  }
 }

@@ -173,9 +173,13 @@ function visibleNames(file: Inode): Promise<string[] | null> {
   });
 }
 
-/** Fills a row with single calls. @param known the inode's attributes, if just read */
-export async function rowOf(volume: Volume, file: Inode, parts: RowParts, known?: InodeStat):
-Promise<Row> {
+/**
+ * Fills a row with single calls.
+ * @param volume only for links and paths
+ * @param known the inode's attributes, if just read
+ */
+export async function rowOf(volume: Volume | null, file: Inode, parts: RowParts,
+  known?: InodeStat): Promise<Row> {
   const { ino, posix } = file;
   if (parts.filesOnly === true && !isNamedFile(posix)) {
     return new Row(ino, false, { posix, stat: NO_STAT });
@@ -187,7 +191,7 @@ Promise<Row> {
   const visible = parts.visible === true ? await visibleNames(file) : [];
   if (parts.xattrs) state.xattrs = await readXattrs(file, parts.xattrs, visible ?? ACLS, hasIoctls);
   if (parts.target === true && posix.type === 'symlink') state.target = await file.readlink();
-  if (parts.links === true) state.links = await linksOf(volume, file);
+  if (parts.links === true && volume) state.links = await linksOf(volume, file);
 
   const row = new Row(ino, false, { ...state, posix, stat });
   row.hasUnlistedXattrs = visible === null;
@@ -197,6 +201,6 @@ Promise<Row> {
   }
 
   // A link that is made after the open moves the inode in the index, so it is seen later.
-  if (parts.paths === true) row.paths = await pathsOf(volume, file, posix.nlink);
+  if (parts.paths === true && volume) row.paths = await pathsOf(volume, file, posix.nlink);
   return row;
 }

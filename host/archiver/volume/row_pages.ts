@@ -9,17 +9,18 @@
  *   - at most `tuning.fileParallel` inodes are open, and none while the caller has a page
  */
 import { errnoError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
+import { Gate, forEachLimit, mapAhead } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
 import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Tuning } from '../tuning.js';
 import type { RowParts } from './row.js';
 import { Row, isNamedFile, rowOf } from './row.js';
-import type { Inode, Link, Volume } from './volume.js';
+import type { Inode, Link, PosixStat, Volume } from './volume.js';
 import { BATCH_DATA_BYTES_MAX, ROOT_INO } from './volume.js';
 
 const PAGE_BYTES = 8 << 20;
 const PAGE_CALLS = 8;
+const CALLS_AHEAD = 4;
 /** Pages grow from this size, so that a caller that stops early wastes little. */
 const FIRST_PAGE_ROWS = 16;
 const SLASH = Buffer.from('/');
@@ -74,6 +75,11 @@ export async function withOpen<T>(volume: Volume, ino: bigint, task: (file: Inod
 Promise<T | null> {
   await using file = await volume.open(ino);
   return file === null ? null : await task(file);
+}
+
+/** Unlike a row, it can be read under a lease. @returns null when the inode does not exist */
+export function readPosix(volume: Volume, ino: bigint): Promise<PosixStat | null> {
+  return withOpen(volume, ino, ({ posix }) => Promise.resolve(posix));
 }
 
 export const byIno = (a: { ino: bigint }, b: { ino: bigint }): number =>
@@ -225,6 +231,21 @@ AsyncGenerator<Read<T>[], void, undefined> {
 export async function* readRows<T extends Item>(d: RowDeps, items: Items<T>, o: ReadOptions = {}):
 AsyncGenerator<Read<T>, void, undefined> {
   for await (const page of rowPages(d, items, o)) yield* page;
+}
+
+/** How many tasks for one inode each keep both this process and the daemon busy. */
+export function tasksAhead({ volume, tuning }: RowDeps): number {
+  return volume.batch === null ? tuning.fileParallel : CALLS_AHEAD * tuning.callInodes;
+}
+
+/**
+ * `readRows` for a task that waits for further calls. `tuning.fileParallel` tasks run at a time,
+ * and their results have the order of the items. A slow task makes the later rows old.
+ */
+export function mapRows<T extends Item, R>(d: RowDeps, items: Items<T>, o: ReadOptions,
+  task: (read: Read<T>) => Promise<R>): AsyncGenerator<R, void, undefined> {
+  const slots = new Gate(d.tuning.fileParallel);
+  return mapAhead(readRows(d, items, o), tasksAhead(d), (read) => slots.run(() => task(read)));
 }
 
 /** For callers that learn their inodes one by one. Concurrent requests share a batch call. */

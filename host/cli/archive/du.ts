@@ -7,16 +7,15 @@
  */
 import { realpathSync } from 'node:fs';
 import {
-  BLOCK_BYTES, DEFAULT_TUNING, InodeBatch, isFatal, openVolumeAsUser,
+  BLOCK_BYTES, DEFAULT_TUNING, isFatal, mapRows, openVolumeAsUser,
 } from '../../archiver.js';
-import type { NamedFile } from '../../archiver.js';
+import type { NamedFile, Read } from '../../archiver.js';
 import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
 import { bytesText, tableLines } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { FileArguments } from './files.js';
-import { readAsUser, userView } from './ls.js';
+import { readAsUser, userViewIn } from './ls.js';
 import { archiveCommand, isRoot, messageOf } from './session.js';
 
 interface Usage {
@@ -54,10 +53,10 @@ class Sum {
   }
 }
 
-async function usageOf(batch: InodeBatch, file: NamedFile): Promise<Usage> {
+async function usageOf(read: Read<NamedFile>): Promise<Usage> {
   // Batch calls need root. Other users open the path, which checks their permissions.
-  const described = isRoot() ? await batch.tryUse(file.ino, userView) : null;
-  const { stat, record } = described?.result ?? await batch.single(() => readAsUser(file.path));
+  const row = isRoot() && !read.needsOpen ? read.row : null;
+  const { stat, record } = row === null ? await readAsUser(read.item.path) : userViewIn(row);
   const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
   return { onlineBytes, offlineBytes: stat.offlineBlocks * BLOCK_BYTES,
     uncopiedBytes: record === null ? onlineBytes : 0 };
@@ -90,11 +89,11 @@ export const duCommand = archiveCommand({
     const rows = named.paths.map((path) => ({ path: encodePath(path), sum: new Sum() }));
     const overlaps = overlapping(rows.map(({ path }) => path));
     const total = new Sum();
-    const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
-    const found = mapAhead(named.files(volume.root.dev), batch.parallel, async (file) => ({
-      file, usage: await usageOf(batch, file).catch((e: unknown) => {
+    const d = { volume, tuning: DEFAULT_TUNING };
+    const found = mapRows(d, named.files(volume.root.dev), { batchOnly: true }, async (read) => ({
+      file: read.item, usage: await usageOf(read).catch((e: unknown) => {
         if (isFatal(e)) throw e;
-        if (asScoutfsError(e).errno !== 'ENOENT') named.fail(file.path, messageOf(e));
+        if (asScoutfsError(e).errno !== 'ENOENT') named.fail(read.item.path, messageOf(e));
         return null;
       }),
     }));

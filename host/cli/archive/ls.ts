@@ -6,11 +6,11 @@
  * Only root can read the ledgers and the policy, so other users do not see the targets.
  */
 import { openFile } from '../../api/open.js';
-import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
+import type { Context, FileView, Inode, InodeRow, NamedFile, Read } from '../../archiver.js';
 import {
-  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, NO_ROOM, PIN_REVOKED,
-  SAM_FLAGS, STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, publicReason,
-  readFailure, readFlags, readPins, readRecords, recordFor, unexpired,
+  BLOCK_BYTES, CONFLICT, FAILED, LedgerCache, MountedInode, NO_ROOM, PIN_REVOKED, SAM_FLAGS,
+  STAGE_REQUESTED, VIEW_PARTS, decodeFlags, failureFrom, inspectRow, isFatal, mapRows,
+  openVolumeAsUser, pinsIn, protectionOf, publicReason, recordFor, recordsIn, rowOf, unexpired,
 } from '../../archiver.js';
 import { pathText } from '../../env/os/path_bytes.js';
 import { nowMs } from '../../observe/archive/stored.js';
@@ -46,13 +46,15 @@ export async function readAsUser(path: Buffer): Promise<UserView> {
 }
 
 export async function userView(file: Inode): Promise<UserView> {
-  const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
-  const records = await readRecords(file, names);
+  return userViewIn(await rowOf(null, file, { xattrs: VIEW_PARTS.xattrs }));
+}
+
+export function userViewIn(row: InodeRow): UserView {
+  const [{ stat }, records] = [row, recordsIn(row)];
   return {
-    stat, names, records, record: recordFor(records, stat),
-    flags: names.includes(SAM_FLAGS) ? await readFlags(file) : 0n,
-    failure: names.includes(FAILED) ? await readFailure(file) : null,
-    pins: await readPins(file, names),
+    stat, names: row.names('hidden'), records, record: recordFor(records, stat),
+    flags: decodeFlags(row.xattr(SAM_FLAGS)), failure: failureFrom(row.json(FAILED)),
+    pins: pinsIn(row),
   };
 }
 
@@ -64,10 +66,10 @@ async function userRow(file: NamedFile): Promise<Row> {
   return { ...view, failure, file, archive, copies: null, missing: null };
 }
 
-async function rootRow(ctx: Context, batch: InodeBatch, ledgers: LedgerCache, file: NamedFile):
+async function rootRow(ctx: Context, ledgers: LedgerCache, { item: file, row }: Read<NamedFile>):
 Promise<Row> {
-  const view = await batch.use(file.ino, (inode) => inspect(ctx, inode));
-  if (view === null) return await batch.single(() => userRow(file));
+  const view = inspectRow(ctx, row);
+  if (view === null) return await userRow(file);
   const { unusable, present } = await protectionOf(ctx, view, ledgers);
   const wanted = view.stat.size === 0 ? [] : view.placement.copies;
   const copies = view.record?.segments.length === 0 ? wanted : present;
@@ -117,15 +119,16 @@ function json(row: Row): object {
   };
 }
 
-async function list(args: Args, io: CommandIo, named: FileArguments, dev: bigint, parallel: number,
-  rowOf: (file: NamedFile) => Promise<Row>): Promise<number> {
+/** Reports the error of one file. */
+function skipped(named: FileArguments, { path }: NamedFile, e: unknown): null {
+  if (isFatal(e)) throw e;
+  named.fail(path, messageOf(e));
+  return null;
+}
+
+async function list(args: Args, io: CommandIo, named: FileArguments,
+  found: AsyncIterable<Row | null>): Promise<number> {
   async function* rows(): AsyncGenerator<Row> {
-    const found = mapAhead(named.files(dev), parallel, (file) =>
-      rowOf(file).catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        named.fail(file.path, messageOf(e));
-        return null;
-      }));
     for await (const row of found) {
       if (row === null || (args.flag('offline') && row.stat.offlineBlocks === 0)) continue;
       const pins = unexpired(row.pins, nowMs(io.env.clock));
@@ -161,12 +164,13 @@ export const lsCommand = archiveCommand({
     const named = new FileArguments(args, io, 'ls');
     if (!isRoot()) {
       await using volume = await openVolumeAsUser(named.volumePath);
-      return await list(args, io, named, volume.root.dev, FILES_PARALLEL, userRow);
+      return await list(args, io, named, mapAhead(named.files(volume.root.dev), FILES_PARALLEL,
+        (file) => userRow(file).catch((e: unknown) => skipped(named, file, e))));
     }
     return withArchive(args, io, (ctx, volume) => {
-      const [batch, ledgers] = [new InodeBatch(ctx), new LedgerCache(ctx)];
-      return list(args, io, named, volume.root.dev, batch.parallel,
-        (file) => rootRow(ctx, batch, ledgers, file));
+      const ledgers = new LedgerCache(ctx);
+      return list(args, io, named, mapRows(ctx, named.files(volume.root.dev), VIEW_PARTS, (read) =>
+        rootRow(ctx, ledgers, read).catch((e: unknown) => skipped(named, read.item, e))));
     }, { path: named.volumePath });
   },
 });

@@ -7,16 +7,17 @@
  * not noticed, which only a rescan or `adopt` finds.
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
-import { inBatches, mapAhead } from '../../../util/async.js';
+import { inBatches } from '../../../util/async.js';
 import type { Loss } from '../../policy/permit.js';
 import { isBusy } from '../../state/busy.js';
 import { ALL_SHARES, Cursor } from '../../state/cursor.js';
-import { FAILED, readRecords, recordFor, setReferences } from '../../state/record.js';
+import { restoreReferences } from '../../state/members.js';
+import { FAILED, RECORD_PARTS, recordFor, recordsIn } from '../../state/record.js';
 import { isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import { describeFile } from '../../store/inspect.js';
-import { InodeBatch } from '../../volume/inode_batch.js';
-import type { Inode } from '../../volume/volume.js';
+import type { Row } from '../../volume/row.js';
+import { readRows } from '../../volume/row_pages.js';
 import type { Evidence } from './evidence.js';
 
 /** Files whose records are searched in one pass over the catalogue. */
@@ -30,31 +31,27 @@ async function* unchecked({ volume, state, clock }: Context): AsyncGenerator<big
 }
 
 /** Also restores the references of a record that exists. */
-async function lacksRecord(file: Inode): Promise<boolean> {
-  if (file.posix.type !== 'file') return false;
-  const stat = await file.stat();
-  if (stat.offlineBlocks === 0) return false;
-  const names = await file.hiddenXattrNames();
-  const record = recordFor(await readRecords(file, names), stat);
-  if (record !== null) await setReferences(file, [record], names);
+async function lacksRecord({ volume }: Context, row: Row | null): Promise<boolean> {
+  if (row?.posix.type !== 'file' || row.stat.offlineBlocks === 0) return false;
+  const record = recordFor(recordsIn(row), row.stat);
+  if (record !== null) await restoreReferences(volume, row, record);
   return record === null;
 }
 
 async function* unrecorded(ctx: Context): AsyncGenerator<bigint> {
-  const batch = new InodeBatch(ctx);
-  const checks = mapAhead(unchecked(ctx), batch.parallel, async (ino) => {
+  for await (const read of readRows(ctx, unchecked(ctx), RECORD_PARTS)) {
+    const { ino } = read;
     try {
-      return await batch.use(ino, lacksRecord) === true ? ino : null;
+      if (await lacksRecord(ctx, read.row)) yield ino;
     } catch (e) {
       if (isFatal(e)) throw e;
       const { errno, message } = asScoutfsError(e);
       // A file server always has leases, so waiting for them would never end.
-      if (isBusy(e) || errno === 'ESTALE') return null;
+      if (isBusy(e) || errno === 'ESTALE') continue;
       throw errnoError('EBUSY', `cannot tell which copies ${await describeFile(ctx.volume, ino)} `
         + `needs: ${message}; repair or delete that file`);
     }
-  });
-  for await (const ino of checks) if (ino !== null) yield ino;
+  }
 }
 
 /**

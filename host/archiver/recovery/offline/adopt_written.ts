@@ -6,7 +6,6 @@
  *   - it can be repeated
  *   - it reads the written inodes only if some referenced container has no reachable copy
  */
-import { mapAhead } from '../../../util/async.js';
 import type { Holdings } from '../../restore/holdings.js';
 import { PinOwners } from '../../restore/recovered_pins.js';
 import type { Report } from '../../restore/report.js';
@@ -16,12 +15,11 @@ import { ALL_SHARES, Cursor, START, endOf } from '../../state/cursor.js';
 import { pinName } from '../../state/file_pins.js';
 import { STATE } from '../../state/keys.js';
 import { referencedContainers } from '../../state/members.js';
-import type { FileRecord } from '../../state/record.js';
-import { readRecords, recordFor } from '../../state/record.js';
+import { RECORD_PARTS, recordFor, recordsIn } from '../../state/record.js';
 import type { State } from '../../state/state.js';
 import { DEFAULT_TUNING } from '../../tuning.js';
-import { InodeBatch } from '../../volume/inode_batch.js';
-import type { Inode, Volume } from '../../volume/volume.js';
+import { readRows } from '../../volume/row_pages.js';
+import type { Volume } from '../../volume/volume.js';
 import type { Residue } from './residue.js';
 
 /** The first rescan visits the written files instead, so that new files do not wait for them. */
@@ -35,18 +33,13 @@ interface Rebuilding {
   report: Report;
 }
 
-async function currentRecordOf(file: Inode): Promise<FileRecord | null> {
-  return file.posix.type === 'file' ? recordFor(await readRecords(file), await file.stat()) : null;
-}
-
 /** The plan has seen their copies, but it can be days old. */
 async function reportUnreachable({ volume, holdings, report }: Rebuilding, seq: number):
 Promise<void> {
-  const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
-  const files = mapAhead(volume.inodes(START, BigInt(seq)), batch.parallel,
-    async ({ ino }) => ({ ino, record: await batch.use(ino, currentRecordOf) }));
-
-  for await (const { ino, record } of files) {
+  const positions = volume.inodes(START, BigInt(seq));
+  const reads = readRows({ volume, tuning: DEFAULT_TUNING }, positions, RECORD_PARTS);
+  for await (const { ino, row } of reads) {
+    const record = row?.posix.type === 'file' ? recordFor(recordsIn(row), row.stat) : null;
     if (record === null) continue;
     const { reach, reason } = await holdings.availability(record);
     if (reach === 'reachable') continue;

@@ -14,9 +14,9 @@ import type { InodeLine } from '../../catalogue/line.js';
 import { DEFAULT_TUNING } from '../../tuning.js';
 import { LivePermissions } from '../../users/permissions.js';
 import { typeOf } from '../../volume/file_type.js';
-import { InodeBatch } from '../../volume/inode_batch.js';
-import { linksOf } from '../../volume/inode_snapshot.js';
-import type { Inode, Volume } from '../../volume/volume.js';
+import type { Row } from '../../volume/row.js';
+import { RowLookup } from '../../volume/row_pages.js';
+import type { Volume } from '../../volume/volume.js';
 import { unless } from '../directory.js';
 import type { TreeDirectory } from '../tree.js';
 import { inParent, looksUnfinished } from '../tree.js';
@@ -28,20 +28,16 @@ const CACHED_INODES = 50_000;
 export const CLOSED_DIRECTORY: LiveInode =
   { dev: 0n, ino: 0, mode: 0o40000, uid: 0, gid: 0, acl: null };
 
-async function hasCrtime(file: Inode, crtime: bigint): Promise<boolean> {
-  const { type } = file.posix;
-  return (type === 'file' || type === 'directory') && (await file.stat()).crtimeNs === crtime;
-}
-
 export class CurrentPermissions {
-  private readonly batch: InodeBatch;
+  private readonly rows: RowLookup;
   private readonly directories: LivePermissions;
   private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_INODES);
   private readonly owners = new BoundedCache<string, Promise<number | null>>(CACHED_INODES);
 
   constructor(private readonly user: Peer, volume: Volume,
     private readonly root: TreeDirectory, private readonly submounts = new Submounts()) {
-    this.batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
+    this.rows = new RowLookup({ volume, tuning: DEFAULT_TUNING },
+      { xattrs: (name) => name === ACCESS_ACL, visible: true, links: true });
     this.directories = new LivePermissions(volume, user);
   }
 
@@ -88,21 +84,25 @@ export class CurrentPermissions {
   }
 
   /** Includes the directories above it. @returns null if the volume lacks the inode */
-  async ofInode({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
-    return await this.batch.use(BigInt(ino), async (file) => {
-      if (!await hasCrtime(file, crtime)) return null;
-      const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
-      const rights = rightsUnder(this.user, { ...file.posix, acl });
-      const links = await linksOf(this.batch.volume, file);
-      for (const { dirIno } of links) if (await this.directories.mayEnter(dirIno)) return rights;
-      return links.length === 0 ? rights : 0;
-    });
+  async ofInode(inode: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
+    const row = await this.rowOf(inode);
+    if (row === null) return null;
+
+    const rights = rightsUnder(this.user, { ...row.posix, acl: row.xattr(ACCESS_ACL) });
+    for (const { dirIno } of row.links) if (await this.directories.mayEnter(dirIno)) return rights;
+    return row.links.length === 0 ? rights : 0;
   }
 
   /** @returns null if the volume lacks the inode */
-  ownerOf({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
-    return this.owners.getOrCompute(`${ino} ${crtime}`, () => this.batch.use(BigInt(ino),
-      async (file) => (await hasCrtime(file, crtime) ? file.posix.uid : null)));
+  ownerOf(inode: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
+    return this.owners.getOrCompute(`${inode.ino} ${inode.crtime}`,
+      async () => (await this.rowOf(inode))?.posix.uid ?? null);
+  }
+
+  private async rowOf({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<Row | null> {
+    const row = await this.rows.get(BigInt(ino));
+    const hasCrtime = row?.posix.type === 'file' || row?.posix.type === 'directory';
+    return hasCrtime && row.stat.crtimeNs === crtime ? row : null;
   }
 
   private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
