@@ -218,15 +218,15 @@ t.test('batch calls charge an inode with one change, and open none', async (t) =
   const calls = countCalls(volume, [...files, link]);
   await s.pass(MINUTE_MS);
   t.strictSame(s.wrong(), []);
-  t.has(calls, { opens: 0, recorded: 302 }, 'the symlink also gets its log');
+  t.has(calls, { opens: 0, recorded: 301 }, 'the symlink gets its log in the same change');
   t.ok(calls.described <= 2 * 302 && calls.batches <= 20, JSON.stringify(calls));
   for (const { ino } of [...files, link]) mount.dirty(ino).uid = 7;
   await s.pass(MINUTE_MS);
   t.strictSame(s.wrong(), []);
-  t.has(calls, { opens: 0, recorded: 604 }, 'a chown adds and removes in one change');
+  t.has(calls, { opens: 0, recorded: 602 }, 'a chown adds and removes in one change');
   for (const { ino } of [...files, link]) mount.dirty(ino);
   await s.pass(MINUTE_MS);
-  t.has(calls, { opens: 0, recorded: 604 }, 'a correct charge is not written again');
+  t.has(calls, { opens: 0, recorded: 602 }, 'a correct charge is not written again');
 });
 
 t.test('space from fallocate is charged alike with and without batch calls', async (t) => {

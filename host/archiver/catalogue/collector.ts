@@ -129,8 +129,14 @@ export class Collector {
     for (const { ino } of o.journal ?? []) this.journalled.set(ino, '');
   }
 
+  /** In inodes. */
+  get room(): number {
+    return this.o.limits.inodes - this.seen.size;
+  }
+
+  /** By the limits other than `room`. */
   get isFull(): boolean {
-    return this.seen.size >= this.o.limits.inodes || this.hasFilledText(0) || this.lister.isFull;
+    return this.hasFilledText(0) || this.lister.isFull;
   }
 
   get inodeCount(): number {
@@ -156,12 +162,16 @@ export class Collector {
     await this.drain();
   }
 
-  /** As `add`, but it stops before an inode once `isFull`. @returns how many it has taken */
-  async addUntil(inos: readonly number[], isFull: () => boolean): Promise<number> {
-    if (isFull()) return 0;
+  /**
+   * As `add`, but it reads at most `room` of them, and stops before an inode once `isFull`.
+   * @returns the length of the prefix of `inos` that it has covered
+   */
+  async addUntil(inos: readonly number[], room: number, isFull: () => boolean): Promise<number> {
+    if (room <= 0 || isFull()) return 0;
 
-    const unseen = inos.filter((ino) => this.isUnseen(ino)).map(BigInt);
-    for await (const page of rowPages(this.o, unseen, LINE_PARTS)) {
+    const unseen = inos.filter((ino) => this.isUnseen(ino));
+    const [next] = unseen.splice(room);
+    for await (const page of rowPages(this.o, unseen.map(BigInt), LINE_PARTS)) {
       for (const visit of await this.describePage(page)) {
         if (!this.isUnseen(visit.ino)) continue;
         if (isFull()) {
@@ -173,7 +183,7 @@ export class Collector {
       }
       await this.drain();
     }
-    return inos.length;
+    return next === undefined ? inos.length : inos.indexOf(next);
   }
 
   /** Describes the directories whose listings were prepared. */

@@ -73,6 +73,8 @@ interface Walk {
   volume: Volume;
   collector: Collector;
   batchInodes: number;
+  /** See `Collector.addUntil`. */
+  room(): number;
   isFull: () => boolean;
 }
 
@@ -105,7 +107,8 @@ export function baseProgress({ base, scan, groups, cursor, sinceInit }: Catalogu
 async function walkIndex(w: Walk, from: Position, lastSeq: bigint): Promise<Position> {
   let last = from;
   for await (const batch of inBatches(w.volume.inodes(from, lastSeq), w.batchInodes)) {
-    const taken = await w.collector.addUntil(batch.map(({ ino }) => Number(ino)), w.isFull);
+    const inos = batch.map(({ ino }) => Number(ino));
+    const taken = await w.collector.addUntil(inos, w.room(), w.isFull);
     last = batch[taken - 1] ?? last;
     if (taken < batch.length) return last;
   }
@@ -125,7 +128,7 @@ Promise<number> {
     const inos = (await w.volume.allocatedInos(BigInt(ino))).map(Number);
     for (let at = 0; at < inos.length; at += w.batchInodes) {
       const batch = inos.slice(at, at + w.batchInodes);
-      const next = batch[await w.collector.addUntil(batch, w.isFull)];
+      const next = batch[await w.collector.addUntil(batch, w.room(), w.isFull)];
       if (next !== undefined) return next;
     }
   }
@@ -151,9 +154,11 @@ Promise<Pick<CatalogueState, 'cursor' | 'sinceInit'> & { ino: number }> {
   const [inodesMax, directoriesMax] =
     [collector.inodeCount + inodes, collector.directoryCount + SLICE_DIRECTORIES_MAX];
   const inodesMin = collector.inodeCount + Math.min(w.batchInodes, inodes, SLICE_INODES_MIN);
-  const isFull = (): boolean => collector.inodeCount >= inodesMin &&
-    (w.isFull() || collector.inodeCount >= inodesMax || collector.directoryCount >= directoriesMax);
-  const slice = { ...w, batchInodes: Math.min(w.batchInodes, inodes), isFull };
+  const slice = { ...w, batchInodes: Math.min(w.batchInodes, inodes),
+    room: () => Math.max(inodesMin - collector.inodeCount,
+      Math.min(inodesMax - collector.inodeCount, w.room())),
+    isFull: () => collector.inodeCount >= inodesMin &&
+      (w.isFull() || collector.directoryCount >= directoriesMax) };
   if (base !== null) {
     const ino = await walkNumbers(slice, scan?.ino ?? 1, groups, inodes);
     return { cursor: changes, sinceInit, ino };
@@ -192,6 +197,7 @@ export async function collect(d: ScanDeps, state: CatalogueState, collector: Col
     isBaseDue(d, state, timeMs, limits.sliceInodes);
   const scan = state.scan ?? (isOfBase ? { from: state.next, ino: 1 } : null);
   const walk = { volume, collector, batchInodes: Math.min(BATCH_INODES, limits.inodes),
+    room: () => collector.room,
     isFull: () => collector.isFull || background?.isWanted() === false };
   const changes = await walkIndex(walk, changesCursor(state), lastSeq);
   const { hasUserLines } = collector;
@@ -202,7 +208,7 @@ export async function collect(d: ScanDeps, state: CatalogueState, collector: Col
   if (background?.isWanted() === false) return null;
   await collector.add(state.failed);
   await collector.addPrepared();
-  if (collector.part.lines > 0 && !collector.isFull) {
+  if (collector.part.lines > 0 && collector.room > 0 && !collector.isFull) {
     await collectRecent(volume, collector, lastSeq);
   }
   if (state.base !== null || state.sinceInit !== null || ino === SCANNED) {
