@@ -95,7 +95,7 @@ export async function stageDirectory(setup: Setup): Promise<Result> {
   return await model.measure(DIRECTORY_GIB, () => model.command(async (ctx) => {
     const fail = (path: Buffer): void => { throw new Error(`cannot stage ${path.toString()}`); };
     await new StageJob({ failed: 0, fail }, stagingAsRoot(ctx, false), Infinity)
-      .run(() => Readable.from(files));
+      .run(() => Readable.from([files]));
     for (const name of names) model.check(name);
   }));
 }

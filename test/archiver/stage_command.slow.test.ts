@@ -32,11 +32,11 @@ Promise<Scene> {
 /** @returns the distinct reasons of the failures */
 function stageAll(s: Scene, names: string[], beforePass?: () => void, volume?: SimVolume):
 Promise<string[]> {
-  async function* walk(): AsyncGenerator<NamedFile> {
+  async function* walk(): AsyncGenerator<NamedFile[]> {
     beforePass?.();
     for (const name of names) {
       const { ino, size } = s.mount.find(name);
-      yield { path: Buffer.from(name), ino, size, nlink: 1, argument: 0 };
+      yield [{ path: Buffer.from(name), ino, size, nlink: 1, argument: 0 }];
     }
   }
   return s.with(async (ctx) => {

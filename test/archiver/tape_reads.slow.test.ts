@@ -60,9 +60,9 @@ function readsOnce(t: Test, { s, tape }: Site): void {
 }
 
 function stageAll({ s, files }: Site, isRequest = false): Promise<string[]> {
-  async function* walk(): AsyncGenerator<NamedFile> {
+  async function* walk(): AsyncGenerator<NamedFile[]> {
     for (const [name, { length: size }] of files) {
-      yield { path: Buffer.from(name), ino: s.mount.find(name).ino, size, nlink: 1, argument: 0 };
+      yield [{ path: Buffer.from(name), ino: s.mount.find(name).ino, size, nlink: 1, argument: 0 }];
     }
   }
   return s.with(async (ctx) => {

@@ -257,10 +257,10 @@ for (const [thaw, rounds] of [['bulk', [8]], ['{window: 256K}', [4, 8]]] as cons
     const names = ['a', 'b', 'c', 'd'];
     const s = await frozen(names, thaw);
     const thaws = watch(s.far, 'thaw');
-    async function* walk(): AsyncGenerator<NamedFile> {
+    async function* walk(): AsyncGenerator<NamedFile[]> {
       for (const name of names) {
         const { ino, size } = s.mount.find(name);
-        yield { path: Buffer.from(name), ino, size, nlink: 1, argument: 0 };
+        yield [{ path: Buffer.from(name), ino, size, nlink: 1, argument: 0 }];
       }
     }
     await s.with(async (ctx) => {

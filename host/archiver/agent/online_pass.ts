@@ -10,24 +10,25 @@
  * Invariants
  *   - on average the pass reads no faster than the policy's rate
  *   - no share starts again before the other due ones have ended, however long that takes
- *   - a snapshot can only show that a file is good; any other file is opened and read again
+ *   - a batch call can only show that a file is good; any other file is opened and read again
  */
+import { hash } from 'node:crypto';
 import { isOlder } from '../../observe/archive/stored.js';
 import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
 import { endPass, forecastPass, reportPass } from '../passes.js';
 import { verifyOnlineOf } from '../policy/policy.js';
-import { matches, verifyOnline } from '../stage/conflict.js';
+import { verifyOnline } from '../stage/conflict.js';
 import type { StageService } from '../stage/stage.js';
 import { SHARES, START, shareOf } from '../state/cursor.js';
 import { STATE } from '../state/keys.js';
 import { TOTALS_ID } from '../state/record.js';
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { DAY_MS, SECOND_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { InodeSnapshot } from '../volume/inode_snapshot.js';
+import type { Row } from '../volume/row.js';
+import { RowLookup } from '../volume/row_pages.js';
 import { BATCH_DATA_BYTES_MAX } from '../volume/volume.js';
 
 /** Each inode counts as reading this much, which limits the pass over small files. */
@@ -121,7 +122,8 @@ export class OnlinePass {
   /** @returns the inode to continue with; null at the end */
   private async walk(share: number, from: number, untilMs: number): Promise<number | null> {
     const { ctx } = this;
-    const batch = new InodeBatch(ctx);
+    const rows =
+      new RowLookup(ctx, { batchOnly: true, dataBytesMax: ctx.tuning.smallBytes, ...VIEW_PARTS });
     // One call reads at most what the rate allows in a second.
     const inodesMax = Math.min(ctx.tuning.callInodes,
       Math.ceil(verifyOnlineOf(ctx.policy).bytesPerSec / BATCH_DATA_BYTES_MAX));
@@ -130,11 +132,11 @@ export class OnlinePass {
       if (shareOf(first) !== share) continue;
       for await (const inos of inBatches(await ctx.volume.allocatedInos(first), inodesMax)) {
         const checks = await Promise.all(inos.map((ino) =>
-          batch.tryUse(ino, (file) => this.check(file), true).catch(() => null)));
-        await this.pace(checks.reduce((sum, check) => sum + (check?.result.readBytes ?? 0), 0));
+          rows.get(ino).then((row) => this.check(row)).catch(() => null)));
+        await this.pace(checks.reduce((sum, check) => sum + (check?.readBytes ?? 0), 0));
         for (const [i, ino] of inos.entries()) {
           ctx.stop.check();
-          if (checks[i]?.result.isDone !== true) {
+          if (checks[i]?.isDone !== true) {
             await verifyOnline(ctx, this.stager, ino, (bytes) => this.pace(bytes));
           }
           await this.pace(INODE_BYTES);
@@ -146,14 +148,16 @@ export class OnlinePass {
   }
 
   /** `isDone`: the file equals its record, or there is nothing to compare. */
-  private async check(file: InodeSnapshot): Promise<{ isDone: boolean; readBytes: number }> {
-    const view = await inspect(this.ctx, file);
+  private check(row: Row | null): { isDone: boolean; readBytes: number } {
+    const view = inspectRow(this.ctx, row);
     if (view === null || view.stat.onlineBlocks === 0) return { isDone: true, readBytes: 0 };
+    if (!row?.data) return { isDone: false, readBytes: 0 };
+
     const { record, stat: { size } } = view;
     const segment = record?.segments[0];
     // Only the extents show where a file has data outside its segments.
-    const isDone = record === null ||
-      (segment?.offset === 0 && segment.length === size && await matches(this.ctx, file, segment));
+    const isDone = record === null || (segment?.offset === 0 && segment.length === size &&
+      hash('sha256', row.data) === segment.sha256);
     return { isDone, readBytes: size };
   }
 

@@ -12,23 +12,29 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js';
+import { backoffMs, forEachLimit, groupBy } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import { FULL } from '../stage/room.js';
 import { ALL_SHARES, Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
-import { readPins, unexpired } from '../state/file_pins.js';
+import { isPinName, pinsIn, unexpired } from '../state/file_pins.js';
 import { STATE } from '../state/keys.js';
 import { QUEUED } from '../state/record.js';
-import { isRequested, latestRequest, markUnread, readUnread, removeRequests, ruleRequestOf }
-  from '../state/stage_requests.js';
+import {
+  isRequestXattr, isRequestedIn, latestRequestIn, markUnread, readUnread,
+  removeRequests, ruleRequestIn,
+} from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { inspect, markFailed } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow, markFailed } from '../store/inspect.js';
 import { mayRelease } from '../store/trial_volume.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
-import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
-import { InodeBatch, withOpen } from '../volume/inode_batch.js';
+import { editAll } from '../volume/change_all.js';
+import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
+import type { RowParts } from '../volume/row.js';
+import { Row, isNamedFile, rowOf } from '../volume/row.js';
+import type { Read } from '../volume/row_pages.js';
+import { readRows, rowPages, withOpen } from '../volume/row_pages.js';
 import type { Inode, Position } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
@@ -46,6 +52,9 @@ const QUEUE_BATCHES_MAX = 50;
 /** Further room for users' new requests, because those of root and the gateway have no limit. */
 const USER_BATCHES_MAX = 10;
 
+/** What `factsOf` needs. */
+const FACT_PARTS: RowParts = { xattrs: (name) => isRequestXattr(name) || isPinName(name) };
+
 interface Entry {
   attempts: number;
   errors: number;
@@ -62,6 +71,11 @@ type Failed = Exclude<StageResult, { outcome: 'done' }>;
 
 const isDataFull = (result: StageResult | undefined): boolean =>
   result?.outcome === 'retry' && result.cause === 'data full';
+
+/** The copy cursor reports an inode that cannot be read. */
+function isFlagged({ result: row }: Read): boolean {
+  return row instanceof Row && isNamedFile(row.posix) && isRequestedIn(row);
+}
 
 export class Requests {
   /** Of this agent's shares. null until they have been searched. */
@@ -104,22 +118,43 @@ export class Requests {
     return this.staging.has(ino) || this.tape.isStarted(ino);
   }
 
-  /** Every cursor that opens a file passes its flags here. */
-  async note(file: Inode, flags: bigint): Promise<void> {
-    if ((flags & STAGE_REQUESTED) === 0n) return;
-    if ((await file.stat()).offlineBlocks === 0) {
-      await this.endServed(file);
-      return;
+  /** Every cursor passes its rows here. @param page read with `VIEW_PARTS` or `FACT_PARTS` */
+  async note<T>(page: readonly Read<T>[], onError: (item: T, e: unknown) => Promise<void> | void):
+  Promise<void> {
+    const { ctx } = this;
+    const flagged = page.filter(isFlagged);
+    if (flagged.length === 0) return;
+
+    const failed = new Set<T>();
+    const fail = (item: T, e: unknown): Promise<void> | void => {
+      if (isFatal(e)) throw e;
+      failed.add(item);
+      return onError(item, e);
+    };
+    const set = [{ name: QUEUED, value: encodeJson({ since: ctx.now() }), create: true }];
+    const isNew = (row: Row): boolean =>
+      isRequestedIn(row) && row.stat.offlineBlocks > 0 && !row.xattrs.has(QUEUED);
+    await editAll(ctx, flagged,
+      { parts: FACT_PARTS, onError: fail, judge: (row) => (isNew(row) ? { set } : null) });
+
+    const online: Read<T>[] = [];
+    for (const read of flagged) {
+      const row = failed.has(read.item) ? null : read.row;
+      if (row?.stat.offlineBlocks === 0) online.push(read);
+      else if (row !== null) this.enqueue(row.ino, this.factsOf(row));
     }
-    if (await file.getXattr(QUEUED) === null) {
-      await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
-    }
-    this.enqueue(file.ino, await this.factsOf(file));
+    await forEachLimit(online, ctx.tuning.fileParallel, async ({ ino, item }) => {
+      await withOpen(ctx.volume, ino, async (file) => {
+        // Any change moves the file in the index, so a cursor comes to it again.
+        const row = await rowOf(ctx.volume, file, FACT_PARTS);
+        if (row.stat.offlineBlocks === 0 && isRequestedIn(row)) await this.endServed(file, row);
+      }).catch((e: unknown) => fail(item, e));
+    });
   }
 
   /** Queues a file for `release: never`, whether or not it has the xattr `queued`. */
-  async noteByRule(file: Inode): Promise<void> {
-    this.enqueue(file.ino, { ...await this.factsOf(file), isByRule: true });
+  noteByRule(row: Row): void {
+    this.enqueue(row.ino, { ...this.factsOf(row), isByRule: true });
   }
 
   /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
@@ -129,12 +164,18 @@ export class Requests {
     // The copy loop may not have loaded its positions for these shares yet.
     if (await cursor.assign(shares)) cursor.follow(await readCursor(ctx.state, 'copy'));
     cursor.follow(copyCursor.positions);
-    for await (const batch of inBatches(cursor.ahead(committedSeq), ctx.tuning.batchFiles)) {
-      const inodes = new InodeBatch(ctx);
-      await forEachLimit(batch, inodes.parallel, (at) => this.visit(inodes, at));
-      await cursor.advance(batch.at(-1) as Position, true);
+
+    let unsaved = 0;
+    const parts = { filesOnly: true, ...FACT_PARTS };
+    for await (const page of rowPages(ctx, cursor.ahead(committedSeq), parts)) {
+      ctx.stop.check();
+      // The copy cursor comes to the same file later and reports an error.
+      await this.note(page, () => undefined);
+
+      unsaved = (unsaved + page.length) % ctx.tuning.batchFiles;
+      await cursor.advance(page.at(-1)?.item as Position, unsaved < page.length);
     }
-    await cursor.advance(endOf(committedSeq), false);
+    await cursor.advance(endOf(committedSeq), unsaved > 0);
   }
 
   /** Makes one attempt for each request that is due. An agent leaves slow ones running. */
@@ -209,26 +250,24 @@ export class Requests {
   }
 
   /** `note` reads them again whenever the file has changed. */
-  private async factsOf(file: Inode): Promise<Facts> {
+  private factsOf(row: Row): Facts {
     const { ctx, queue } = this;
-    const { offlineBlocks, onlineBlocks } = await file.stat();
-    const byRule = await ruleRequestOf(file);
-    const { uid, since } = byRule ?? await latestRequest(file);
-    const pins = unexpired(await readPins(file, await file.hiddenXattrNames()), ctx.now());
+    const { ino, stat: { offlineBlocks, onlineBlocks } } = row;
+    const { uid, since } = ruleRequestIn(row) ?? latestRequestIn(row);
+    const pins = unexpired(pinsIn(row), ctx.now());
 
     // A pin renews a request that was waiting already.
-    const requestedMs = since ?? queue.get(file.ino)?.facts?.sinceMs ?? ctx.now();
+    const requestedMs = since ?? queue.get(ino)?.facts?.sinceMs ?? ctx.now();
     return {
-      ino: file.ino, uid, sinceMs: Math.max(requestedMs, ...pins.map((pin) => pin.since)),
+      ino, uid, sinceMs: Math.max(requestedMs, ...pins.map((pin) => pin.since)),
       isPinned: pins.length > 0, offlineBytes: offlineBlocks * BLOCK_BYTES,
-      totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES,
-      isByRule: await this.isByRule(file),
+      totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES, isByRule: this.isByRule(row),
     };
   }
 
-  private async isByRule(file: Inode): Promise<boolean> {
-    return this.queue.get(file.ino)?.facts?.isByRule === true ? !await isRequested(file)
-      : await ruleRequestOf(file) !== null;
+  private isByRule(row: Row): boolean {
+    return this.queue.get(row.ino)?.facts?.isByRule === true ? !isRequestedIn(row)
+      : ruleRequestIn(row) !== null;
   }
 
   /** An agent reads one batch per call, so that a long queue does not delay its first files. */
@@ -242,31 +281,44 @@ export class Requests {
       (facts?.offlineBytes ?? 0) > ctx.tuning.segmentBytes);
 
     const limit = ctx.mode === 'agent' ? ctx.tuning.batchFiles : Infinity;
-    const inodes = new InodeBatch(ctx);
-    await forEachLimit([...unknown, ...outdated].slice(0, limit), inodes.parallel, ([ino]) =>
-      this.refresh(inodes, ino));
+    await this.refresh([...unknown, ...outdated].slice(0, limit).map(([ino]) => ino));
   }
 
-  private async refresh(inodes: InodeBatch, ino: bigint): Promise<void> {
-    // Staging meets the same error and reports it.
-    const facts = await inodes.use(ino, async (file) =>
-      (await this.hasLostRule(file) ? 'obsolete' : this.factsOf(file))).catch(() => null);
-    const entry = this.queue.get(ino);
-    if (entry === undefined) return;
+  private async refresh(inos: readonly bigint[]): Promise<void> {
+    const { ctx, queue } = this;
+    const obsolete: bigint[] = [];
+    for await (const read of readRows(ctx, inos, { ...VIEW_PARTS, filesOnly: false })) {
+      const [{ ino }, facts] = [read, this.currentFacts(read)];
+      const entry = queue.get(ino);
+      if (entry === undefined) continue;
 
-    if (facts === 'obsolete') {
-      await withOpen(this.ctx.volume, ino, (file) => this.removeRuleMark(file));
-      this.queue.delete(ino);
-      return;
+      if (facts === 'obsolete') {
+        obsolete.push(ino);
+        continue;
+      }
+      entry.facts = facts ?? entry.facts ??
+        { ino, uid: 0, sinceMs: ctx.now(), isPinned: false, offlineBytes: 0, totalBytes: 0 };
+      entry.user = entry.facts.uid;
     }
 
-    entry.facts = facts ?? entry.facts ??
-      { ino, uid: 0, sinceMs: this.ctx.now(), isPinned: false, offlineBytes: 0, totalBytes: 0 };
-    entry.user = entry.facts.uid;
+    await forEachLimit(obsolete, ctx.tuning.fileParallel, async (ino) => {
+      await withOpen(ctx.volume, ino, (file) => this.removeRuleMark(file));
+      queue.delete(ino);
+    });
   }
 
-  private async hasLostRule(file: Inode): Promise<boolean> {
-    return await this.isByRule(file) && (await inspect(this.ctx, file))?.placement.release === true;
+  /** @returns "obsolete" if the file has lost the rule that has requested it */
+  private currentFacts(read: Read): Facts | 'obsolete' | null {
+    try {
+      const { row } = read;
+      if (row === null) return null;
+      const hasLostRule =
+        this.isByRule(row) && inspectRow(this.ctx, row)?.placement.release === true;
+      return hasLostRule ? 'obsolete' : this.factsOf(row);
+    } catch {
+      // Staging meets the same error and reports it.
+      return null;
+    }
   }
 
   /** A batch has the files of several users, so that they are read from tape in one order. */
@@ -312,15 +364,15 @@ export class Requests {
    */
   private async search(shares: readonly number[]): Promise<void> {
     const { ctx, queue } = this;
-    const [absent, inodes] = [new Set(queue.keys()), new InodeBatch(ctx)];
+    const absent = new Set(queue.keys());
     for await (const ino of ctx.volume.search(QUEUED)) {
       if (!absent.delete(ino) && shares.includes(shareOf(ino))) this.enqueue(ino);
     }
     // The search also lacks the requests that are not committed yet.
-    await forEachLimit([...absent], inodes.parallel, async (ino) => {
-      if (queue.get(ino)?.facts?.isByRule === true) return;
-      if (await inodes.use(ino, isRequested).catch(() => true) !== true) queue.delete(ino);
-    });
+    const flagged = [...absent].filter((ino) => queue.get(ino)?.facts?.isByRule !== true);
+    for await (const { ino, result: row } of readRows(ctx, flagged, FACT_PARTS)) {
+      if (row === null || (row instanceof Row && !isRequestedIn(row))) queue.delete(ino);
+    }
   }
 
   private finishAll(results: ReadonlyMap<bigint, StageResult>): Promise<void> {
@@ -337,26 +389,12 @@ export class Requests {
     else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, ...known });
   }
 
-  private async visit(inodes: InodeBatch, { ino }: Position): Promise<void> {
-    this.ctx.stop.check();
-    try {
-      await inodes.use(ino, async (file) => {
-        if (file.posix.type === 'file') await this.note(file, await readFlags(file));
-      });
-    } catch (e) {
-      // The copy cursor comes to the same file later and reports it.
-      if (isFatal(e)) throw e;
-    }
-  }
-
   /** Ends the requests for a file that is online. */
-  private async endServed(file: Inode): Promise<void> {
+  private async endServed(file: Inode, row: Row): Promise<void> {
     const { queue, stager } = this;
 
     // The mark comes first, because no step is repeated for a file whose flag is clear.
-    if (await isRequested(file)) {
-      await markUnread(file, queue.get(file.ino)?.facts ?? await this.factsOf(file));
-    }
+    if (isRequestedIn(row)) await markUnread(file, queue.get(row.ino)?.facts ?? this.factsOf(row));
     const unread = await readUnread(file);
 
     await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
@@ -391,13 +429,14 @@ export class Requests {
 
   /** @returns false if the batch call has refused */
   private async removeRuleMark(file: Inode): Promise<boolean> {
-    const { batch } = this.ctx.volume;
-    if (await ruleRequestOf(file) === null) return true;
+    const { volume, volume: { batch } } = this.ctx;
+    const row = await rowOf(volume, file, FACT_PARTS);
+    if (ruleRequestIn(row) === null) return true;
 
     // An agent on another mount has set it.
     if (batch === null) return await file.removeXattr(QUEUED);
 
-    const [{ ino }, { dataVersion }] = [file, await file.stat()];
+    const { ino, dataVersion } = row.expected;
     const [isDone] = await batch.record([{ ino, dataVersion, remove: [QUEUED], keepCtime: true }]);
     return isDone === true;
   }
@@ -415,18 +454,22 @@ export class Requests {
     entry.dueMs = ctx.clock.monotonicMs() +
       backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
 
-    if (isDataFull(result)) await this.refresh(new InodeBatch(ctx), ino);
+    if (isDataFull(result)) await this.refresh([ino]);
     if (result.outcome === 'retry') return;
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
 
-    await using file = await ctx.volume.open(ino);
-    if (file !== null && await this.isByRule(file)) {
-      if (!await this.endByRule(file, result)) return;
-    } else if (file !== null) {
-      if ((await file.stat()).offlineBlocks === 0) await this.endServed(file);
-      else if (result.outcome === 'done' && await isRequested(file)) return;
-      else await this.endUnserved(file, result);
-    }
-    queue.delete(ino);
+    const isEnded = await withOpen(ctx.volume, ino, (file) => this.end(file, result));
+    if (isEnded !== false) queue.delete(ino);
+  }
+
+  /** @returns false if the request stays queued */
+  private async end(file: Inode, result: StageResult): Promise<boolean> {
+    const row = await rowOf(this.ctx.volume, file, FACT_PARTS);
+    if (this.isByRule(row)) return await this.endByRule(file, result);
+
+    if (row.stat.offlineBlocks === 0) await this.endServed(file, row);
+    else if (result.outcome === 'done' && isRequestedIn(row)) return false;
+    else await this.endUnserved(file, result);
+    return true;
   }
 }

@@ -16,7 +16,7 @@ import type { Workers } from '../agent/workers.js';
 import { isBusy } from '../state/busy.js';
 import { QUEUED } from '../state/record.js';
 import type { StageRequest } from '../state/stage_requests.js';
-import { requestName, requestsOf, ruleRequestOf } from '../state/stage_requests.js';
+import { isRequestXattr, requestName, requestsIn, ruleRequestIn } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import { Caller } from '../store/caller.js';
 import type { Context } from '../store/context.js';
@@ -24,8 +24,8 @@ import type { Heartbeat } from '../store/heartbeat.js';
 import type { UserCall } from '../users/call.js';
 import { userError } from '../users/call.js';
 import { VisiblePaths } from '../users/visible_paths.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import type { Row } from '../volume/row.js';
+import { RowLookup } from '../volume/row_pages.js';
 
 /** In units of `tuning.pollMs`. */
 const REPLY_POLLS = 8;
@@ -36,16 +36,17 @@ export function requestedFiles({ volume }: Context, uid: number | null): AsyncIt
 }
 
 /** An agent removes the requests of a batch only when all its files are done. */
-async function unserved(file: Inode): Promise<StageRequest[]> {
-  if ((await file.stat()).offlineBlocks === 0) return [];
+function unserved(row: Row | null): StageRequest[] {
+  if (row === null || row.stat.offlineBlocks === 0) return [];
 
-  const byRule = await ruleRequestOf(file);
-  return byRule === null ? requestsOf(file) : [byRule];
+  const byRule = ruleRequestIn(row);
+  return byRule === null ? requestsIn(row) : [byRule];
 }
 
 async function findRequests(ctx: Context, { limit, scope, uid }: QueueQuery):
 Promise<Omit<QueueListing, 'warnings'>> {
-  const [found, inodes] = [{ entries: [] as QueueEntry[], omitted: 0 }, new InodeBatch(ctx)];
+  const found = { entries: [] as QueueEntry[], omitted: 0 };
+  const rows = new RowLookup(ctx, { xattrs: isRequestXattr });
   if (scope === 'local') return found;
   for await (const inos of inBatches(requestedFiles(ctx, uid ?? null), ctx.tuning.callInodes)) {
     ctx.stop.check();
@@ -54,7 +55,7 @@ Promise<Omit<QueueListing, 'warnings'>> {
       found.omitted += inos.length;
       continue;
     }
-    const all = await Promise.all(inos.map((ino) => inodes.use(ino, unserved)
+    const all = await Promise.all(inos.map((ino) => rows.get(ino).then(unserved)
       .catch((e: unknown) => {
         if (!isBusy(e)) throw e;
         found.omitted++;

@@ -13,10 +13,11 @@ import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
 import { StageService, TOO_LARGE } from '../stage/stage.js';
-import { bytesToStage, offlineBytesOf } from '../stage/stage_plan.js';
+import type { Need } from '../stage/stage_plan.js';
+import { bytesToStage, needsInRow, offlineBytesOf, offlineRecordIn } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { Segment } from '../state/record.js';
-import { readRecords, recordFor } from '../state/record.js';
+import { RECORD_PARTS } from '../state/record.js';
 import { addRequest } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -24,7 +25,8 @@ import type { FileView } from '../store/inspect.js';
 import { thawAhead } from '../store/thaw_ahead.js';
 import type { Range } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
+import { RowLookup } from '../volume/row_pages.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { AheadMethod } from './stage_ahead.js';
 import { StageAhead, stageWindowBytes } from './stage_ahead.js';
@@ -41,6 +43,8 @@ export interface NamedFile {
   argument: number;
   /** only for `pin` and `unpin` */
   isDirectory?: boolean;
+  /** only for `stage`, if the walk has read the file's row */
+  view?: StageView | undefined;
 }
 
 export const STAGE_FILES_PARALLEL = 8;
@@ -59,18 +63,21 @@ interface Failures {
   fail(path: Buffer, reason: string): void;
 }
 
-export interface OfflineFile extends NamedFile {
+export interface OfflineFile extends Pick<NamedFile, 'path' | 'ino'> {
   offlineBytes: number;
   segments: readonly Segment[];
-  /** sorts by container and offset */
-  place: string;
+  needs?: StageView['needs'];
 }
 
-type View = Pick<FileView, 'stat' | 'record'>;
+interface StageView extends Pick<FileView, 'stat' | 'record'> {
+  /** The plan for the first attempt, if the row was enough for one. */
+  needs?: Need[] | null | undefined;
+}
 
 /** How the command works with the rights of its user. */
 export interface StageMethod extends AheadMethod<NamedFile> {
   batchFiles?: number;
+  view(file: NamedFile): Promise<StageView>;
   stage(files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]>;
   /** Sorts the reads of one pass, if the method can. */
   tapeStage?(job: StageJob): TapeStage<OfflineFile>;
@@ -78,28 +85,35 @@ export interface StageMethod extends AheadMethod<NamedFile> {
   fetchedBytes(): number;
 }
 
-/** An online file needs no record. */
-async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
-  const view = await inodes.use(ino, async (file) => {
-    const stat = await file.stat();
-    const isOnline = stat.offlineBlocks === 0;
-    return { stat, record: isOnline ? null : recordFor(await readRecords(file), stat) };
-  });
-  if (view === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
-  return view;
+/** @throws EUCLEAN */
+export function stageViewOf({ tuning }: Context, row: Row): StageView {
+  const record = offlineRecordIn(row);
+  return { stat: row.stat, record, needs: needsInRow(tuning, row, record) };
 }
 
-type Walk = () => AsyncIterable<NamedFile>;
+function byPlace({ segments: [a] }: OfflineFile, { segments: [b] }: OfflineFile): number {
+  const [first, second] = [a?.container ?? 0n, b?.container ?? 0n];
+  if (first !== second) return first < second ? -1 : 1;
+  return (a?.at ?? 0) - (b?.at ?? 0);
+}
 
-async function* batchesOf(all: AsyncIterable<NamedFile>, method: StageMethod):
-AsyncGenerator<NamedFile[]> {
+type Pages = AsyncIterable<readonly NamedFile[]>;
+type Walk = () => Pages;
+
+async function* filesOf(pages: Pages): AsyncGenerator<NamedFile> {
+  for await (const page of pages) yield* page;
+}
+
+async function* batchesOf(pages: Pages, method: StageMethod): AsyncGenerator<NamedFile[]> {
   const { batchFiles = DEFAULT_TUNING.batchFiles, windowBytes } = method;
   let [batch, bytes] = [[] as NamedFile[], 0];
-  for await (const file of all) {
-    bytes += file.size;
-    if (batch.push(file) < batchFiles && bytes < windowBytes / BATCHES_PER_WINDOW) continue;
-    yield batch;
-    [batch, bytes] = [[], 0];
+  for await (const page of pages) {
+    for (const file of page) {
+      bytes += file.size;
+      if (batch.push(file) < batchFiles && bytes < windowBytes / BATCHES_PER_WINDOW) continue;
+      yield batch;
+      [batch, bytes] = [[], 0];
+    }
   }
   yield batch;
 }
@@ -135,8 +149,7 @@ export class StageJob {
   /** Requests the thaws of the current and later batches, from where the last call has ended. */
   async thawAhead(isWanted = (): boolean => true): Promise<void> {
     if (this.walkAhead === null) return;
-    this.ahead ??=
-      new StageAhead(this.method, this.walkAhead()[Symbol.asyncIterator](), this.deviceBytes);
+    this.ahead ??= new StageAhead(this.method, filesOf(this.walkAhead()), this.deviceBytes);
     await this.ahead.advance(this.position, isWanted);
   }
 
@@ -146,7 +159,7 @@ export class StageJob {
   }
 
   /** @returns whether a file was offline */
-  async pass(all: AsyncIterable<NamedFile>): Promise<boolean> {
+  async pass(all: Pages): Promise<boolean> {
     let [wasOffline, end] = [false, 0];
     await using tape = this.method.tapeStage?.(this);
     this.rewindThaws();
@@ -186,34 +199,42 @@ export class StageJob {
     return offlineBytes === 0 ? BUSY_TEXT : RELEASED_AGAIN;
   }
 
+  /** Counts the room that a file needs. @returns null if it is online */
+  private judge({ path, ino }: NamedFile, { stat, record, needs }: StageView): OfflineFile | null {
+    const { inos } = this;
+    const offlineBytes = bytesToStage(stat, record);
+    const bytes = stat.onlineBlocks * BLOCK_BYTES + offlineBytes;
+    if (bytes > this.deviceBytes) {
+      this.named.fail(path, TOO_LARGE);
+      return null;
+    }
+
+    if (!inos.has(ino) && inos.size < KNOWN_FILES_MAX) {
+      inos.add(ino);
+      this.neededBytes += bytes;
+    }
+    return stat.offlineBlocks === 0 ? null : { path, ino, needs, segments: record?.segments ?? [],
+      offlineBytes: Math.min(stat.size, offlineBytes) };
+  }
+
   private async offlineFiles(batch: readonly NamedFile[]): Promise<OfflineFile[]> {
-    const { inos, method, named } = this;
-    const found: OfflineFile[] = [];
-    await forEachLimit(batch, method.parallel, async (file) => {
+    const { method, named } = this;
+    const found = new Map<bigint, OfflineFile>();
+    const add = (file: OfflineFile | null): void => {
+      if (file !== null) found.set(file.ino, file);
+    };
+    for (const file of batch) if (file.view) add(this.judge(file, file.view));
+
+    await forEachLimit(batch.filter(({ view }) => !view), method.parallel, async (file) => {
       try {
-        const { stat, record } = await method.view(file);
-        const offlineBytes = bytesToStage(stat, record);
-        const bytes = stat.onlineBlocks * BLOCK_BYTES + offlineBytes;
-        if (bytes > this.deviceBytes) throw errnoError('ENOSPC', TOO_LARGE);
-        if (!inos.has(file.ino) && inos.size < KNOWN_FILES_MAX) {
-          inos.add(file.ino);
-          this.neededBytes += bytes;
-        }
-        if (stat.offlineBlocks === 0) return;
-        const { container = 0n, at = 0 } = record?.segments[0] ?? {};
-        found.push({
-          offlineBytes: Math.min(stat.size, offlineBytes),
-          segments: record?.segments ?? [],
-          place: [container, at].map((n) => String(n).padStart(20, '0')).join(), ...file,
-        });
+        add(this.judge(file, await method.view(file)));
       } catch (e) {
         // Staging waits for the lease to end, and does nothing if the file is online.
-        if (isBusy(e)) found.push({ ...file, offlineBytes: 0, segments: [], place: '' });
+        if (isBusy(e)) add({ path: file.path, ino: file.ino, offlineBytes: 0, segments: [] });
         else named.fail(file.path, asScoutfsError(e).message);
       }
     });
-    return [...new Map(found.map((file) => [file.ino, file])).values()]
-      .sort((a, b) => (a.place < b.place ? -1 : 1));
+    return [...found.values()].sort(byPlace);
   }
 }
 
@@ -261,9 +282,15 @@ async function stageDirectly(ctx: Context, stager: StageService,
   const staged: OfflineFile[] = [];
   const reported = new Set<string>();
   const [startBytes, totalBytes] = [counters.stagedBytes, offlineBytesOf(files)];
+  const plans = new Map<bigint, Need[]>();
+  for (const { ino, needs } of files) if (needs) plans.set(ino, needs);
+
   for (let open = files; open.length > 0;) {
     const [bytesBefore, freeBefore] = [counters.stagedBytes, (await ctx.volume.space()).freeBytes];
-    const results = await stager.stageFiles(open.map((file) => file.ino));
+    const unplanned = open.map((file) => file.ino).filter((ino) => !plans.has(ino));
+    const results = await stager.stageFiles(unplanned, { purpose: 'command' }, plans);
+    plans.clear();
+
     let isFull = false as boolean;
     open = open.filter((file) => {
       const result = results.get(file.ino) ?? { outcome: 'done' };
@@ -316,9 +343,15 @@ Promise<OfflineFile[]> {
 
 /** Root fetches the data itself, or with `isRequest` leaves that to the agents. */
 export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
-  const [stager, inodes] = [new StageService(ctx), new InodeBatch(ctx)];
+  const [stager, rows] = [new StageService(ctx), new RowLookup(ctx, RECORD_PARTS)];
   return {
-    parallel: inodes.parallel, view: (file) => viewAsRoot(inodes, file),
+    parallel: ctx.tuning.callInodes,
+    async view({ ino, view }) {
+      if (view) return view;
+      const row = await rows.get(ino);
+      if (row === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
+      return stageViewOf(ctx, row);
+    },
     batchFiles: ctx.tuning.batchFiles, windowBytes: stageWindowBytes(ctx.policy.targets),
     thaw: (segments) => thawAhead(ctx, stager.fetcher, segments),
     stage: (files, job) => (isRequest ? requestStage(ctx, files, job.named)

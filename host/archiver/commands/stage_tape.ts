@@ -71,7 +71,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
         continue;
       }
       this.leftBytes += file.offlineBytes;
-      await this.files.add([], { ...file, segments: [] });
+      await this.files.add([], { ...file, segments: [], needs: null });
     }
     return others;
   }

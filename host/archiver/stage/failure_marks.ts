@@ -7,34 +7,37 @@
  *   - the removal never waits for a user, and does not change the ctime under a reader
  *   - the hourly retry handles a mark that is left, as on mounts without batch calls
  */
-import { forEachLimit } from '../../util/async.js';
 import { FAILED } from '../state/record.js';
-import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { readFailure } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { failureFrom } from '../store/inspect.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
+import type { XattrChange } from '../volume/volume.js';
 
-async function clearMark(ctx: Context, batch: InodeBatch, ino: bigint): Promise<void> {
-  await using file = await ctx.volume.open(ino);
-  if (file === null) return;
+/** The reader whose wait has just ended has the file open. */
+const MARK_PARTS = { xattrs: (name: string) => name === FAILED, evenIfOpen: true };
 
-  const { offlineBlocks, dataVersion } = await file.stat();
-  if (offlineBlocks > 0) return;
+function removalOf(read: Read): XattrChange | null {
+  try {
+    const { row } = read;
+    if (row === null || row.stat.offlineBlocks > 0) return null;
 
-  // A mark with `invalid` also records a conflict.
-  const failure = await readFailure(file);
-  if (failure?.step !== 'stage' || failure.invalid !== undefined) return;
+    // A mark with `invalid` also records a conflict.
+    const failure = failureFrom(row.json(FAILED));
+    if (failure?.step !== 'stage' || failure.invalid !== undefined) return null;
 
-  const { ctimeNs } = file.posix;
-  await batch.record({ ino, dataVersion, ctimeNs, keepCtime: true, remove: [FAILED] });
+    // A read can change `metaSeq`.
+    const { ino, dataVersion, ctimeNs } = row.expected;
+    return { ino, dataVersion, ctimeNs, keepCtime: true, remove: [FAILED] };
+  } catch {
+    return null;
+  }
 }
 
 /** @param inos marked files for which a stage has just ended */
 export async function clearStageFailures(ctx: Context, inos: readonly bigint[]): Promise<void> {
-  const batch = new InodeBatch(ctx);
-  await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
-    await clearMark(ctx, batch, ino).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-    });
-  });
+  for await (const page of rowPages(ctx, inos, MARK_PARTS)) {
+    const removals = page.flatMap((read) => removalOf(read) ?? []);
+    if (removals.length > 0) await ctx.volume.batch?.record(removals);
+  }
 }

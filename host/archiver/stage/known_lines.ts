@@ -9,12 +9,14 @@
 import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
 import { Gate, forEachLimit } from '../../util/async.js';
-import { HOLELESS_PARTS, LINE_PARTS, describeOpen } from '../catalogue/describe.js';
+import { LINE_PARTS, describeRow, hasHoles } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import type { Row, RowParts } from '../volume/row.js';
+import { rowOf } from '../volume/row.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { InodeStat } from '../volume/volume.js';
 import { isHuge } from './stage_plan.js';
 
 const FILES_MAX = 50_000;
@@ -30,6 +32,8 @@ export class KnownLines {
   /** The coverage at the last `catchUp`. */
   private caughtUpSeq = -1n;
   private readonly lookups = new Gate(LOOKUPS_PARALLEL);
+  private readonly parts: RowParts =
+    { ...LINE_PARTS, extents: (row) => hasHoles(row) && !this.omitsHoles(row.stat) };
 
   constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock' | 'tuning'>) {}
 
@@ -69,48 +73,68 @@ export class KnownLines {
   /** Remembers the lines that the catalogue has. Call it before staging; it ignores failures. */
   async remember(inos: readonly bigint[]): Promise<void> {
     if (inos.length === 0) return;
-    const ignore = (e: unknown): null => {
-      if (isFatal(e)) throw e;
-      return null;
-    };
-    const coverage = await this.ctx.catalogue.coverage().catch(ignore);
-    const batch = new InodeBatch(this.ctx);
-    await forEachLimit(coverage === null ? [] : inos, batch.parallel, async (ino) => {
-      await batch.use(ino, (file) => this.lookUp(file, coverage?.seq ?? 0n)).catch(ignore);
-    });
+    const coverage = await this.ctx.catalogue.coverage().catch(ignoreUnlessFatal);
+    if (coverage) await this.lookUp(inos, coverage.seq, ignoreUnlessFatal);
   }
 
   /** @returns the sequence number that a target's catalogue must cover to describe the file */
   async seqOf(ino: bigint): Promise<bigint> {
-    const seq = await this.lookups.run(async () => {
-      const coverage = await this.ctx.catalogue.coverage();
-      return new InodeBatch(this.ctx).use(ino, (file) => this.lookUp(file, coverage.seq));
-    });
-    if (seq === null) throw errnoError('ESTALE', `inode ${ino} was deleted`);
+    const seqs = await this.lookups.run(async () =>
+      this.lookUp([ino], (await this.ctx.catalogue.coverage()).seq));
+    const seq = seqs.get(ino);
+    if (seq === undefined) throw errnoError('ESTALE', `inode ${ino} was deleted`);
     return seq;
   }
 
-  /** @param coveredSeq read first: an inode that moves before a part reaches it is not in it */
-  private async lookUp(file: Inode, coveredSeq: bigint): Promise<bigint> {
-    const { ctx, lines } = this;
-    // The number of blocks stands for the holes of a huge file, which take long to list.
-    const omitsHoles = file.posix.size > ctx.tuning.segmentBytes &&
-      isHuge(await file.stat(), ctx.tuning);
-    const found = await describeOpen(ctx.volume, file, omitsHoles ? HOLELESS_PARTS : LINE_PARTS);
-    const { metaSeq, onlineBlocks, offlineBlocks } = await file.stat();
+  /** The number of blocks stands for the holes of a huge file, which take long to list. */
+  private omitsHoles(stat: InodeStat): boolean {
+    return stat.size > this.ctx.tuning.segmentBytes && isHuge(stat, this.ctx.tuning);
+  }
+
+  /**
+   * @param coveredSeq read first: an inode that moves before a part reaches it is not in it
+   * @returns `seqOf` for the inodes that exist
+   */
+  private async lookUp(inos: readonly bigint[], coveredSeq: bigint,
+    onError?: (e: unknown) => unknown): Promise<Map<bigint, bigint>> {
+    const { ctx, ctx: { tuning, volume }, parts } = this;
+    const [seqs, others] = [new Map<bigint, bigint>(), [] as bigint[]];
+    for await (const page of rowPages(ctx, inos, { batchOnly: true, ...parts })) {
+      for (const read of page) {
+        if (read.needsOpen) others.push(read.ino);
+        else if (read.row) seqs.set(read.ino, this.note(read.row, read.row.stat, coveredSeq));
+      }
+    }
+
+    await forEachLimit(others, tuning.fileParallel, async (ino) => {
+      await withOpen(volume, ino, async (file) => {
+        const row = await rowOf(volume, file, parts);
+        seqs.set(ino, this.note(row, await file.stat(), coveredSeq));
+      }).catch(onError);
+    });
+    return seqs;
+  }
+
+  /** @param stat not older than any part of the row */
+  private note(row: Row, stat: InodeStat, coveredSeq: bigint): bigint {
+    const { lines } = this;
+    const { metaSeq, onlineBlocks, offlineBlocks } = stat;
+    const found = describeRow(row);
     if (found === null || found.inode.incomplete === true) return metaSeq;
+
+    const omitsHoles = this.omitsHoles(row.stat);
     const digest = createHash('sha256').update(encodeLine({ ...found.inode, atime: 0n }))
       .update(omitsHoles ? String(onlineBlocks + offlineBlocks) : '').digest('base64');
-    const known = lines.get(file.ino);
+    const known = lines.get(row.ino);
     const seq = known?.digest === digest && known.seq < metaSeq ? known.seq : metaSeq;
-    lines.delete(file.ino);
+    lines.delete(row.ino);
     if (seq > coveredSeq) {
-      this.follow(file.ino);
+      this.follow(row.ino);
       return seq;
     }
     const [oldest = 0n] = lines.keys();
     if (lines.size >= FILES_MAX) for (const map of [lines, this.stagedMs]) map.delete(oldest);
-    lines.set(file.ino, { digest, seq });
+    lines.set(row.ino, { digest, seq });
     return seq;
   }
 }

@@ -8,20 +8,24 @@
  * unreachable target, a cold object or a full disk mean "retry".
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
+import { Gate, forEachLimit } from '../../util/async.js';
 import { totalLength } from '../format/segments.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { storedRun } from '../state/piece_hashes.js';
+import { RECORD_PARTS } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
+import type { Delivery, FetchOptions, Sink, Unfetched } from '../store/fetch.js';
 import { Fetcher, isReadError } from '../store/fetch.js';
 import { LedgerCache } from '../store/inspect.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { markBad } from '../store/objects.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
-import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { changeAll } from '../volume/change_all.js';
+import { rowOf } from '../volume/row.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { Expected, Inode } from '../volume/volume.js';
+import { BATCH_DATA_BYTES_MAX, BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
 import { clearStageFailures } from './failure_marks.js';
 import { punchGaps } from './holes.js';
@@ -32,10 +36,10 @@ import { PURPOSES, encodePurpose, isSpeculative } from './purpose.js';
 import { ReleaseTurns } from './release_turns.js';
 import { Remote } from './remote.js';
 import { Room } from './room.js';
-import type { Around, Need, Plan } from './stage_plan.js';
+import type { Around, Need } from './stage_plan.js';
 import {
-  fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
-  stillOffline, unlessNoSpace,
+  fileOfflineBytesOf, isNoSpace, needsInRow, offlineRecordIn, planStage, readLayout,
+  stageFromMemory, stageFromStream, stageZeros, stillOffline, unlessNoSpace,
 } from './stage_plan.js';
 
 /** In units of `tuning.pollMs`: for how long `recall` asks for space without getting any. */
@@ -54,6 +58,7 @@ export type StageResult =
   /** `error` is a failure of the volume, which may or may not go away. */
   | { outcome: 'retry' | 'error' | 'lost'; reason: string; cause?: Cause; waitsFor?: string[] };
 
+type WholeFile = Delivery<Need> & Expected;
 type Planned = Need[] | StageResult;
 
 export type StageOptions = StagePurpose & Omit<FetchOptions, 'urgent'> & {
@@ -68,6 +73,16 @@ const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TE
 const NO_METADATA_SPACE: StageResult =
   { outcome: 'retry', reason: METADATA_FULL, cause: 'metadata full' };
 const SEVERITY = ['done', 'retry', 'error', 'lost'];
+
+/** Whether a batch call can stage it. */
+function isWholeFile({ item, data }: Delivery<Need>): boolean {
+  return data.length === item.fileSize && data.length <= BATCH_DATA_BYTES_MAX;
+}
+
+function withExpected({ item, data }: Delivery<Need>): WholeFile {
+  const { ino, version, metaSeq, ctimeNs } = item;
+  return { item, data, ino, dataVersion: version, metaSeq, ctimeNs };
+}
 
 export class StageService {
   readonly fetcher: Fetcher;
@@ -97,12 +112,15 @@ export class StageService {
     return this.room.wantedBytes;
   }
 
-  /** Stages files, sorted by container and offset. */
-  async stageFiles(inos: readonly bigint[], options: StageOptions = { purpose: 'command' }):
-  Promise<Map<bigint, StageResult>> {
+  /**
+   * Stages files, sorted by container and offset.
+   * @param known the plans of further files, of any age
+   */
+  async stageFiles(inos: readonly bigint[], options: StageOptions = { purpose: 'command' },
+    known: ReadonlyMap<bigint, Need[]> = new Map()): Promise<Map<bigint, StageResult>> {
     const results = new Map<bigint, StageResult>();
     const needs: Need[] = [];
-    for (const [ino, planned] of await this.planAll(inos)) {
+    for (const [ino, planned] of [...known, ...await this.planAll(inos)]) {
       results.set(ino, Array.isArray(planned) ? DONE : planned);
       if (!Array.isArray(planned)) continue;
       if (await this.exceedsDevice(ino, planned)) {
@@ -121,7 +139,11 @@ export class StageService {
     const recovered = needs.filter((need) => need.isRecovered && results.get(need.ino) === DONE);
     await this.ctx.mender.restoreRecords([...new Set(recovered.map((need) => need.ino))])
       .catch(unlessNoSpace);
-    return results;
+
+    // An old plan can name a container that the file no longer needs.
+    const doubtful = [...known.keys()].filter((ino) => results.get(ino)?.outcome === 'lost');
+    if (doubtful.length === 0) return results;
+    return new Map([...results, ...await this.stageFiles(doubtful, options)]);
   }
 
   /**
@@ -261,48 +283,72 @@ export class StageService {
     return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
   }
 
+  /** The plans are in the order of `inos`. */
   async planAll(inos: readonly bigint[], around?: Around): Promise<Map<bigint, Planned>> {
-    const plans = new Map<bigint, Planned>();
-    const batch = new InodeBatch(this.ctx);
+    const { ctx, ctx: { tuning } } = this;
+    const [plans, others] = [new Map<bigint, Planned>(), [] as bigint[]];
+    for await (const page of rowPages(ctx, inos, { batchOnly: true })) {
+      for (const read of page) {
+        const planned = this.planRow(read);
+        plans.set(read.ino, planned ?? []);
+        if (planned === null) others.push(read.ino);
+      }
+    }
+
     const planEach = (some: readonly bigint[]): Promise<void> =>
-      forEachLimit(some, batch.parallel, async (ino) => {
-        plans.set(ino, await batch.use(ino, (file) => this.planOne(file, around))
-          .catch((e: unknown) => this.writeFailure(e, ino, this.ctx.tuning.smallBytes)) ?? []);
+      forEachLimit(some, tuning.fileParallel, async (ino) => {
+        plans.set(ino, await withOpen(ctx.volume, ino, (file) => this.planOpen(file, around))
+          .catch((e: unknown) => this.writeFailure(e, ino, tuning.smallBytes)) ?? []);
       });
-    await planEach(inos);
-    const unrecorded = inos.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
-    await this.ctx.mender.findRecords(unrecorded);
+    await planEach(others);
+    const unrecorded = others.filter((ino) => plans.get(ino) === CATALOGUE_UNREAD);
+    await ctx.mender.findRecords(unrecorded);
     await planEach(unrecorded);
     return plans;
   }
 
-  private async planOne(file: Inode, around?: Around): Promise<Planned> {
-    if (file.posix.type !== 'file') return [];
-    let isUnknown = false as boolean;
-    const planNow = (): Promise<Plan> => planStage(this.ctx, file, (stat) => {
-      const record = this.ctx.mender.recordOf(file, stat);
-      isUnknown = record === 'unknown';
-      return typeof record === 'string' ? null : record;
-    }, around);
-
-    let plan = await planNow();
-    const { gaps = [], version } = plan;
-    if (gaps.length > 0 && await punchGaps(file, gaps, version)) plan = await planNow();
-
-    if (plan.zeros.length > 0) {
-      const { totalBytes } = await this.ctx.volume.space();
-      if (totalLength(plan.zeros) > totalBytes) return { outcome: 'error', reason: TOO_LARGE };
-
-      await this.rememberLines(plan.needs?.slice(0, 1) ?? []);
-      await stageZeros(file, plan);
+  /** @returns null if the file has to be opened */
+  private planRow(read: Read): Planned | null {
+    if (read.needsOpen) return null;
+    try {
+      const { row } = read;
+      return row?.posix.type === 'file' ? needsInRow(this.ctx.tuning, row) : [];
+    } catch (e) {
+      return this.volumeFailure(e);
     }
-    if (plan.needs !== null) return plan.needs;
-    if ((await file.stat()).dataVersion !== plan.version) {
-      await using again = await this.ctx.volume.open(file.ino);
-      return again === null ? [] : await this.planOne(again, around);
+  }
+
+  private async planOpen(file: Inode, around?: Around, mayPunch = true): Promise<Planned> {
+    const { ctx, ctx: { volume } } = this;
+    const stat = file.posix.type === 'file' ? await file.stat() : null;
+    if (stat === null || stat.offlineBlocks === 0) return [];
+
+    const version = stat.dataVersion;
+    const row = await rowOf(volume, file, RECORD_PARTS, stat);
+    const own = offlineRecordIn(row);
+    const record = own ?? ctx.mender.recordOf(file, stat);
+    if (typeof record === 'string') {
+      if ((await file.stat()).dataVersion !== version) {
+        return await withOpen(volume, file.ino, (again) => this.planOpen(again, around)) ?? [];
+      }
+      return record === 'unknown' ? CATALOGUE_UNREAD
+        : { outcome: 'lost', reason: `the archive has no copy of version ${version}` };
     }
-    return isUnknown ? CATALOGUE_UNREAD
-      : { outcome: 'lost', reason: `the archive has no copy of version ${plan.version}` };
+
+    const layout = await readLayout(ctx, file, stat, record, around);
+    const { needs, zeros, gaps } =
+      planStage(ctx.tuning, row, { record, isRecovered: own === null }, layout, around);
+    if (mayPunch && gaps.length > 0 && await punchGaps(file, gaps, version)) {
+      return await this.planOpen(file, around, false);
+    }
+    if (zeros.length === 0) return needs;
+
+    const { totalBytes } = await volume.space();
+    if (totalLength(zeros) > totalBytes) return { outcome: 'error', reason: TOO_LARGE };
+
+    await this.rememberLines(needs.slice(0, 1));
+    await stageZeros(file, zeros, version);
+    return needs;
   }
 
   /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
@@ -343,32 +389,41 @@ export class StageService {
   /** Writes checked segments into their files, and sets their results. */
   private sink(options: StageOptions, results: Map<Need, StageResult>): Sink<Need> {
     const { ctx } = this;
-    const batch = new InodeBatch(ctx);
+    const { isWanted } = options;
+    const noteStaged = (need: Need, bytes: number): void => {
+      ctx.stats.counters.stagedSegments += Math.sign(bytes);
+      ctx.stats.counters.stagedBytes += bytes;
+      this.lines.noteStaged(need.ino);
+      results.set(need, DONE);
+    };
     const settle = async (need: Need, staging: Promise<number>): Promise<void> => {
       try {
-        const staged = await staging;
-        ctx.stats.counters.stagedSegments += Math.sign(staged);
-        ctx.stats.counters.stagedBytes += staged;
-        this.lines.noteStaged(need.ino);
-        results.set(need, DONE);
+        noteStaged(need, await staging);
       } catch (e) {
         if (isReadError(e)) throw e;
         results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes, options));
       }
     };
-    const { isWanted } = options;
+
+    // Several requests deliver at once.
+    const opens = new Gate(ctx.tuning.fileParallel);
+    const single = ({ item, data }: Delivery<Need>): Promise<void> =>
+      settle(item, opens.run(() => stageFromMemory(ctx.volume, item, data)));
     return {
-      parallel: batch.parallel, wants: isWanted && (({ ino }) => isWanted(ino)),
-      claims: this.claims,
-      async present(needs) {
-        await forEachLimit(needs, batch.parallel, async (need) => {
-          // Staging meets the same error and reports it.
-          const left = await batch.use(need.ino, (f) => stillOffline(f, need)).catch(() => null);
-          if (left?.length === 0) results.set(need, DONE);
-        });
-        return needs.filter((need) => results.get(need) === DONE);
+      wants: isWanted && (({ ino }) => isWanted(ino)), claims: this.claims,
+      present: async (needs) => {
+        const online = await this.onlineAmong(needs);
+        for (const need of online) results.set(need, DONE);
+        return online;
       },
-      write: (need, data) => settle(need, stageFromMemory(batch, need, data)),
+      async writeAll(all: readonly Delivery<Need>[]) {
+        await changeAll<WholeFile>(ctx, all.filter(isWholeFile).map(withExpected), {
+          batch: (calls, some) => calls.stage(some),
+          onBatched: ({ item }) => { noteStaged(item, item.offlineBytes); },
+          single,
+        });
+        await forEachLimit(all.filter((d) => !isWholeFile(d)), ctx.tuning.fileParallel, single);
+      },
       stream: (need, read) => settle(need, stageFromStream(ctx.volume, need, read)),
       asRun: (need) => storedRun(ctx, need.segment),
       admit: (run, transfer) => this.admit(run, transfer, options, results),
@@ -380,6 +435,25 @@ export class StageService {
         for (const need of needs) results.set(need, result);
       },
     };
+  }
+
+  /** The needs that another process has staged. Staging meets any error again, and reports it. */
+  private async onlineAmong(needs: readonly Need[]): Promise<Need[]> {
+    const { ctx } = this;
+    const [online, unclear] = [[] as Need[], [] as Need[]];
+    for await (const page of rowPages(ctx, needs, { batchOnly: true })) {
+      for (const read of page) {
+        const stat = read.needsOpen ? undefined : read.row?.stat;
+        if (stat?.offlineBlocks === 0) online.push(read.item);
+        else if (stat?.onlineBlocks !== 0) unclear.push(read.item);
+      }
+    }
+
+    await forEachLimit(unclear, ctx.tuning.fileParallel, async (need) => {
+      const left = withOpen(ctx.volume, need.ino, (file) => stillOffline(file, need));
+      if ((await left.catch(() => null))?.length === 0) online.push(need);
+    });
+    return online;
   }
 
   /** Runs a transfer if there is room for it, and not while the same segment is in transfer. */

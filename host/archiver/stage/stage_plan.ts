@@ -12,12 +12,12 @@ import { recycle } from '../../env/pipeline.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { lowerBound } from '../../util/lower_bound.js';
 import { totalLength } from '../format/segments.js';
-import { groupAdjacent, runOf, storedPieces } from '../state/piece_hashes.js';
+import { groupAdjacent, needsPieces, runOf, storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, RecordId, Segment } from '../state/record.js';
-import { FAILED, readRecords, recordFor, recordIds } from '../state/record.js';
+import { FAILED, recordFor, recordIds, recordsIn } from '../state/record.js';
 import type { Range } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
 import type { Extent, Inode, InodeStat, TempFile, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
@@ -60,14 +60,24 @@ export type Around = number | bigint | {
   inPiecesBytes: number;
 };
 
-export interface Plan {
-  version: bigint;
-  /** null when no record describes the offline data */
-  needs: Need[] | null;
+/** What a plan needs beyond the file's row and record. */
+interface Layout {
+  window: Need['window'];
+  /** The segments in the window, each with its pieces or with itself as the only one. */
+  pieces: (readonly [Segment, Segment[]])[];
+  /** At least the offline ones of those pieces. */
+  extents: Extent[];
+}
+
+/** The record of a file's offline data. */
+type Source = Pick<Need, 'isRecovered'> & { record: FileRecord };
+
+interface Plan {
+  needs: Need[];
   /** offline ranges outside all segments, which read as zeros */
   zeros: Range[];
   /** all ranges outside the segments, if some of them are offline and should be holes */
-  gaps?: Range[];
+  gaps: Range[];
 }
 
 export function isNoSpace(e: unknown): boolean {
@@ -137,14 +147,13 @@ export function bytesToStage({ offlineBlocks }: InodeStat, record: FileRecord | 
   return Math.min(offlineBlocks * BLOCK_BYTES, coveredBytes ?? Infinity);
 }
 
-/** At least the offline extents. The most common cases need no system call. */
-async function offlineExtents(file: Inode, stat: InodeStat, range?: Range): Promise<Extent[]> {
+/** The offline extents in the most common cases. @returns null if they have to be listed */
+function evidentExtents(stat: InodeStat): Extent[] | null {
   if (stat.offlineBlocks === 0) return [];
   const length = roundUpToBlock(stat.size);
   // Without online blocks there are no extents past EOF, so the counts describe the whole file.
   const isAllOffline = stat.onlineBlocks === 0 && stat.offlineBlocks * BLOCK_BYTES === length;
-  return isAllOffline && length <= WRITE_BYTES ? [{ offset: 0, length, state: 'offline' }]
-    : file.extents(range);
+  return isAllOffline && length <= WRITE_BYTES ? [{ offset: 0, length, state: 'offline' }] : null;
 }
 
 /** The offline ranges of a segment. After fallocate they can end past the segment's data. */
@@ -171,48 +180,53 @@ const asOffline = (range: Range): Extent => ({ ...range, state: 'offline' });
 const overlaps = (a: Range, b: Range): boolean =>
   a.offset < b.offset + b.length && b.offset < a.offset + a.length;
 
-/** @param recover called if the file has no record of its data */
-export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: Inode,
-  recover: (stat: InodeStat) => FileRecord | null, around?: Around): Promise<Plan> {
-  const stat = await file.stat();
-  const version = stat.dataVersion;
-  if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
-  const names = await file.hiddenXattrNames();
-  const own = recordFor(await readRecords(file, names), stat);
-  const record = own ?? recover(stat);
-  if (record === null) return { version, needs: null, zeros: [] };
+function isInPieces(segment: Segment, around: Around | undefined): boolean {
+  return typeof around === 'object' &&
+    overlaps(segment, { offset: around.offset, length: around.inPiecesBytes });
+}
 
-  const { segmentBytes } = ctx.tuning;
+export async function readLayout(ctx: { volume: Volume; tuning: Tuning }, file: Inode,
+  stat: InodeStat, record: FileRecord, around?: Around): Promise<Layout> {
   const centre = typeof around === 'object' ? around.offset : around;
   const window = centre === undefined ? undefined : windowAround(centre, record, stat, ctx.tuning);
   const isNear = (range: Range): boolean => window === undefined || overlaps(range, window);
-  const isInPieces = (segment: Segment): boolean => typeof around === 'object' &&
-    overlaps(segment, { offset: around.offset, length: around.inPiecesBytes });
 
   // A segment can be far larger than the window, and its extents with it.
   const pieces = new Map<Segment, Segment[]>();
   for (const segment of record.segments.filter(isNear)) {
     // `was` is the place of a whole segment.
-    const isCut = !record.was && (segment.length > segmentBytes || isInPieces(segment));
+    const isCut = !record.was &&
+      (segment.length > ctx.tuning.segmentBytes || isInPieces(segment, around));
     pieces.set(segment, isCut ? (await storedPieces(ctx, segment)).filter(isNear) : [segment]);
   }
   const span = window && spanOf([window, ...[...pieces.values()].flat()]);
-  const extents = await offlineExtents(file, stat, span);
+  const extents = evidentExtents(stat) ?? await file.extents(span);
 
-  const needOf = (segment: Segment, whole = segment): Need => ({
-    ino: file.ino, version, record: { version: record.version, generation: record.generation },
-    owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
-    metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs, was: record.was, window,
-    within: whole === segment ? undefined : whole, hasFailed: names.includes(FAILED),
+  for (const [segment, [first]] of pieces) {
+    const isPartial = first === segment && !record.was && typeof around !== 'object' &&
+      clip(extents, 'online', segment).length > 0 &&
+      offlineIn(extents, segment, stat.size).length > 0;
+    if (isPartial) pieces.set(segment, await storedPieces(ctx, segment));
+  }
+  return { window, pieces: [...pieces], extents };
+}
+
+/** @param row needs the names of the hidden xattrs */
+export function planStage(tuning: Tuning, row: Row, { record, isRecovered }: Source,
+  { window, pieces, extents }: Layout, around?: Around): Plan {
+  const { ino, posix, stat } = row;
+  const needOf = (segment: Segment, whole: Segment): Need => ({
+    ino, version: stat.dataVersion, owner: posix.uid, fileSize: stat.size, isRecovered, segment,
+    record: { version: record.version, generation: record.generation },
+    metaSeq: stat.metaSeq, ctimeNs: posix.ctimeNs, was: record.was, window,
+    within: whole === segment ? undefined : whole, hasFailed: row.xattrs.has(FAILED),
     offlineBytes: totalLength(offlineIn(extents, segment, stat.size)),
   });
+
   const needs: Need[] = [];
-  for (const [segment, known] of pieces) {
-    const isPartial = known[0] === segment && !record.was && typeof around !== 'object' &&
-      clip(extents, 'online', segment).length > 0 && needOf(segment).offlineBytes > 0;
-    const offline = (isPartial ? await storedPieces(ctx, segment) : known)
-      .map((piece) => needOf(piece, segment)).filter((need) => need.offlineBytes > 0);
-    const runBytesMax = isInPieces(segment) ? 0 : segmentBytes;
+  for (const [segment, own] of pieces) {
+    const offline = own.map((piece) => needOf(piece, segment)).filter((n) => n.offlineBytes > 0);
+    const runBytesMax = isInPieces(segment, around) ? 0 : tuning.segmentBytes;
     needs.push(...groupAdjacent(offline, (need) => need.segment, runBytesMax).map(joinNeeds));
   }
 
@@ -222,14 +236,31 @@ export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: I
   const lacksHoles =
     zeros.length > 0 || bytesToStage(stat, record) < stat.offlineBlocks * BLOCK_BYTES;
   const gaps = lacksHoles ? uncovered(record.segments, roundUpToBlock(stat.size)) : [];
-  return { version, needs, zeros, gaps };
+  return { needs, zeros, gaps };
 }
 
-export async function stageZeros(file: Inode, plan: Plan): Promise<void> {
-  for (const { offset, length } of plan.zeros) {
+/** The record that a file's stage reads. An online file needs none. @throws EUCLEAN */
+export function offlineRecordIn(row: Row): FileRecord | null {
+  return row.stat.offlineBlocks === 0 ? null : recordFor(recordsIn(row), row.stat);
+}
+
+/** @returns null if the file has to be opened: for its layout, its holes or a lost record */
+export function needsInRow(tuning: Tuning, row: Row, record = offlineRecordIn(row)): Need[] | null {
+  if (row.stat.offlineBlocks === 0) return [];
+  const extents = evidentExtents(row.stat);
+  if (record === null || extents === null || needsPieces(row.stat.size, tuning)) return null;
+
+  const pieces = record.segments.map((segment): [Segment, Segment[]] => [segment, [segment]]);
+  const { needs, zeros, gaps } =
+    planStage(tuning, row, { record, isRecovered: false }, { window: undefined, pieces, extents });
+  return zeros.length + gaps.length === 0 ? needs : null;
+}
+
+export async function stageZeros(file: Inode, zeros: readonly Range[], version: bigint):
+Promise<void> {
+  for (const { offset, length } of zeros) {
     for (let at = 0; at < length; at += WRITE_BYTES) {
-      await file.stage(new Uint8Array(Math.min(WRITE_BYTES, length - at)), offset + at,
-        plan.version);
+      await file.stage(new Uint8Array(Math.min(WRITE_BYTES, length - at)), offset + at, version);
     }
   }
 }
@@ -242,20 +273,13 @@ export async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
   const isLatest = latest === undefined ? need.isRecovered
     : latest.generation === need.record.generation;
   if (stat.dataVersion !== need.version || !isLatest) throw errnoError('ESTALE');
-  return offlineIn(await offlineExtents(file, stat, need.segment), need.segment, stat.size);
+  const extents = evidentExtents(stat) ?? await file.extents(need.segment);
+  return offlineIn(extents, need.segment, stat.size);
 }
 
 /** Stages a checked segment that is in memory. @returns the bytes staged */
-export async function stageFromMemory(batch: InodeBatch, need: Need, data: Uint8Array):
+export async function stageFromMemory(volume: Volume, need: Need, data: Uint8Array):
 Promise<number> {
-  const { ino, version: dataVersion, metaSeq, ctimeNs } = need;
-  const isDone = data.length === need.fileSize &&
-    await batch.stage({ ino, dataVersion, metaSeq, ctimeNs }, data);
-  if (isDone) return need.offlineBytes;
-  return await batch.single(() => stageRanges(batch.volume, need, data));
-}
-
-async function stageRanges(volume: Volume, need: Need, data: Uint8Array): Promise<number> {
   const { segment } = need;
   await using file = await volume.open(need.ino);
   if (file === null) return 0;

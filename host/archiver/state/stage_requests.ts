@@ -8,12 +8,13 @@
  *   - a request writes its xattr before the flag, and a withdrawal lists the xattrs again after it
  *     has cleared the flag, so that it does not lose another user's concurrent request
  */
-import { encodeJson, u64Of } from '../../observe/archive/stored.js';
-import { isFatal } from '../stop.js';
+import type { Fields } from '../../observe/archive/stored.js';
+import { decodeJson, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
-import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags }
+import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags, readFlags }
   from '../volume/gateway.js';
 import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import type { Row } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
@@ -47,11 +48,33 @@ export async function isRequested(file: Inode): Promise<boolean> {
   return (await readFlags(file) & STAGE_REQUESTED) !== 0n;
 }
 
+/** The xattrs that the functions of a row below need. */
+export const isRequestXattr = (name: string): boolean =>
+  name === SAM_FLAGS || name === QUEUED || name.startsWith(REQUEST);
+
+export function isRequestedIn(row: Row): boolean {
+  return (decodeFlags(row.xattr(SAM_FLAGS)) & STAGE_REQUESTED) !== 0n;
+}
+
+/** A malformed value has none. */
+function fieldsOf(value: Buffer | null): Fields {
+  try {
+    return value === null ? {} : decodeJson(value, REQUEST);
+  } catch {
+    return {};
+  }
+}
+
+function sinceOf(value: Buffer | null): number | null {
+  const { since } = fieldsOf(value);
+  return typeof since === 'number' ? since : null;
+}
+
 /** @returns null unless `release: never` alone requests the file */
-export async function ruleRequestOf(file: Inode): Promise<StageRequest | null> {
-  const { rule, since } = await fieldsOf(file, QUEUED);
-  if (rule !== true || await isRequested(file)) return null;
-  return { uid: 0, since: typeof since === 'number' ? since : null };
+export function ruleRequestIn(row: Row): StageRequest | null {
+  const queued = row.xattr(QUEUED);
+  if (fieldsOf(queued)['rule'] !== true || isRequestedIn(row)) return null;
+  return { uid: 0, since: sinceOf(queued) };
 }
 
 function uidsIn(names: readonly string[]): number[] {
@@ -63,31 +86,17 @@ async function storedUids(file: Inode): Promise<number[]> {
   return uidsIn(await file.hiddenXattrNames());
 }
 
-async function fieldsOf(file: Inode, name: string): Promise<Record<string, unknown>> {
-  return await getJson(file, name).catch((e: unknown) => {
-    if (isFatal(e)) throw e;
-    return null;
-  }) ?? {};
-}
-
-async function sinceOf(file: Inode, name: string): Promise<number | null> {
-  const { since } = await fieldsOf(file, name);
-  return typeof since === 'number' ? since : null;
-}
-
 /** The pending requests for a file. */
-export async function requestsOf(file: Inode): Promise<StageRequest[]> {
-  if (!await isRequested(file)) return [];
-  const requests: StageRequest[] = [];
-  for (const uid of await storedUids(file)) {
-    requests.push({ uid, since: await sinceOf(file, requestName(uid)) });
-  }
-  return requests.length > 0 ? requests : [{ uid: 0, since: await sinceOf(file, QUEUED) }];
+export function requestsIn(row: Row): StageRequest[] {
+  if (!isRequestedIn(row)) return [];
+  const requests = uidsIn(row.names('hidden'))
+    .map((uid) => ({ uid, since: sinceOf(row.xattr(requestName(uid))) }));
+  return requests.length > 0 ? requests : [{ uid: 0, since: sinceOf(row.xattr(QUEUED)) }];
 }
 
 /** The request in whose turn a file is staged. An earlier requester may have a long backlog. */
-export async function latestRequest(file: Inode): Promise<StageRequest> {
-  const [latest] = (await requestsOf(file)).sort((a, b) => (b.since ?? 0) - (a.since ?? 0));
+export function latestRequestIn(row: Row): StageRequest {
+  const [latest] = requestsIn(row).sort((a, b) => (b.since ?? 0) - (a.since ?? 0));
   return latest ?? { uid: 0, since: null };
 }
 
@@ -114,7 +123,8 @@ export async function addRequest(file: Inode, uid: number, since: number): Promi
   if (!await isRequested(file)) {
     for (const name of uids.map(requestName)) {
       // A recent one may belong to a request that is about to set the flag.
-      if (since - (await sinceOf(file, name) ?? 0) > MINUTE_MS) await file.removeXattr(name);
+      const earlier = sinceOf(await file.getXattr(name)) ?? 0;
+      if (since - earlier > MINUTE_MS) await file.removeXattr(name);
     }
   } else if (uids.length === 0) {
     await file.setXattr(requestName(0), value, 'create');
@@ -137,8 +147,8 @@ export async function removeRequests(file: Inode): Promise<void> {
  * @returns whether there was such a request
  */
 export async function withdrawRequest(file: Inode, uid: number | null): Promise<boolean> {
-  const wasPending = (await requestsOf(file)).some((each) => each.uid === (uid ?? each.uid));
-  const uids = await storedUids(file);
+  const [isFlagged, uids] = [await isRequested(file), await storedUids(file)];
+  const wasPending = isFlagged && (uid === null || (uids.length > 0 ? uids : [0]).includes(uid));
   const own = uids.filter((each) => each === (uid ?? each)).map(requestName);
   if (wasPending && own.length === uids.length && file instanceof InodeSnapshot) {
     // One transaction, because a repeated task would take the flag alone for root's request.

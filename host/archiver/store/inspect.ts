@@ -23,6 +23,7 @@ import type { FileRecord, Segment } from '../state/record.js';
 import {
   FAILED, RECORD_PARTS, recordFor, recordName, recordsIn, referenceName,
 } from '../state/record.js';
+import { isRequestXattr } from '../state/stage_requests.js';
 import { UNVERIFIED, marksVersion } from '../state/unverified.js';
 import { isFatal } from '../stop.js';
 import { failureOf } from '../targets/target.js';
@@ -113,7 +114,7 @@ export const VIEW_PARTS = {
   filesOnly: true,
   paths: true,
   xattrs: (name: string): boolean => RECORD_PARTS.xattrs(name) || isPinName(name) ||
-    name === SAM_FLAGS || name === FAILED || name === UNVERIFIED,
+    isRequestXattr(name) || name === FAILED || name === UNVERIFIED,
 } satisfies RowParts;
 
 /** @returns null for anything but a user's regular file that has a name @throws EUCLEAN */

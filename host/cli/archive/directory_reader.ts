@@ -1,5 +1,5 @@
 /**
- * Lists one directory of a command's PATH arguments, with the attributes of its entries.
+ * Lists the directories of a command's PATH arguments, and reads the attributes of their entries.
  *
  * An lstat(2) costs a FUSE request, and leaves an inode in the kernel that each later change has to
  * invalidate. Root therefore gets the attributes of regular files from batch calls.
@@ -7,16 +7,14 @@
  * Invariant: every entry that a batch call does not describe gets an lstat(2).
  */
 import * as fs from 'node:fs';
-import type { Context, MountedVolume } from '../../archiver.js';
-import { InodeBatch } from '../../archiver.js';
+import type { Context, InodeRow, MountedVolume, NamedFile } from '../../archiver.js';
+import { rowPages } from '../../archiver.js';
 import { asScoutfsError } from '../../observe/errors.js';
-
-const STATS_PARALLEL = 8;
 
 export interface Entry {
   name: Buffer;
   /** Set if the listing shows that it is a regular file. */
-  file?: { ino: bigint; dirIno: bigint };
+  ino?: bigint;
 }
 
 export interface Attributes {
@@ -25,14 +23,16 @@ export interface Attributes {
   ino: bigint;
   size: number;
   nlink: number;
+  view?: NamedFile['view'];
 }
 
+/** An entry of a regular file, in the directory `dirIno`. */
+export type Listed = Required<Entry> & { dirIno: bigint };
+
 export interface DirectoryReader {
-  /** The calls of `attributes` that should run at once. */
-  parallel: number;
   entries(path: Buffer, ino: bigint): Promise<Entry[]>;
-  /** @returns null if the entry was deleted */
-  attributes(path: Buffer, entry: Entry): Promise<Attributes | null>;
+  /** In pages, and in the same order. null stands for the attributes that need an lstat(2). */
+  describe<T extends Listed>(files: AsyncIterable<T[]>): AsyncIterable<[T, Attributes | null][]>;
 }
 
 export function attributesOf(stats: fs.BigIntStats): Attributes {
@@ -40,37 +40,51 @@ export function attributesOf(stats: fs.BigIntStats): Attributes {
     dev: stats.dev, ino: stats.ino, size: Number(stats.size), nlink: Number(stats.nlink) };
 }
 
+/** @returns null if the entry was deleted */
+export function lstatEntry(path: Buffer): Promise<Attributes | null> {
+  return fs.promises.lstat(path, { bigint: true }).then(attributesOf, (e: unknown) => {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    return null;
+  });
+}
+
 export const pathReader: DirectoryReader = {
-  parallel: STATS_PARALLEL,
   entries: async (path) => (await fs.promises.readdir(path, 'buffer')).map((name) => ({ name })),
-  attributes: (path) =>
-    fs.promises.lstat(path, { bigint: true }).then(attributesOf, (e: unknown) => {
-      if (asScoutfsError(e).errno !== 'ENOENT') throw e;
-      return null;
-    }),
+
+  async *describe(files) {
+    for await (const page of files) yield page.map((file) => [file, null]);
+  },
 };
 
-/** It bypasses permissions, and does not see a file that is mounted over an entry. */
-export function batchReader(ctx: Context, volume: MountedVolume): DirectoryReader {
-  const batch = new InodeBatch(ctx);
-  return {
-    parallel: batch.parallel,
+/**
+ * It bypasses permissions, and does not see a file that is mounted over an entry.
+ * @param viewOf what the command keeps of a row. It meets an error again, and reports it.
+ */
+export function batchReader(ctx: Context, volume: MountedVolume,
+  viewOf?: (row: InodeRow) => NamedFile['view']): DirectoryReader {
+  const attributesIn = (row: InodeRow | null, { ino, dirIno, name }: Listed): Attributes | null => {
+    // In a large directory, a file can be renamed long before its turn.
+    if (!row?.links.some((link) => link.dirIno === dirIno && link.name.equals(name))) return null;
+    const { size, nlink } = row.posix;
+    try {
+      return { type: 'file', dev: volume.root.dev, ino, size, nlink, view: viewOf?.(row) };
+    } catch {
+      return null;
+    }
+  };
 
+  return {
     async entries(path, dirIno) {
       const entries = await volume.listByNumber(dirIno);
-      return entries?.map(({ name, ino, isFile }) =>
-        (isFile ? { name, file: { ino, dirIno } } : { name })) ?? pathReader.entries(path, dirIno);
+      return entries?.map(({ name, ino, isFile }) => (isFile ? { name, ino } : { name })) ??
+        pathReader.entries(path, dirIno);
     },
 
-    async attributes(path, entry) {
-      const { file, name } = entry;
-      const state = file && (await batch.describe(file.ino, false))?.state;
-      // In a large directory, a file can be renamed long before its turn.
-      if (!file || !state?.links.some((l) => l.dirIno === file.dirIno && l.name.equals(name))) {
-        return batch.single(() => pathReader.attributes(path, entry));
+    async *describe(files) {
+      for await (const page of rowPages(ctx, files, { batchOnly: true })) {
+        yield page.map((read) =>
+          [read.item, read.needsOpen ? null : attributesIn(read.row, read.item)]);
       }
-      const { size, nlink } = state.posix;
-      return { type: 'file', dev: volume.root.dev, ino: file.ino, size, nlink };
     },
   };
 }

@@ -35,7 +35,7 @@ export async function progressTotal(io: CommandIo, named: FileArguments, volume:
   if (!process.stderr.isTTY) return 0;
   let [files, totalBytes] = [0, 0];
   await withProgress(io, (progress) => { progress.count('files found', files); }, async () => {
-    for await (const batch of batchesOf(named.filesSilently(volume.root.dev))) {
+    for await (const batch of batchesOf(named.silently().files(volume.root.dev))) {
       await forEachLimit(batch, pending.parallel, async (file) => {
         // The command's own walk reports the error.
         const bytes = await pending.of(file).catch(() => 0);

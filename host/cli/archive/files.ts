@@ -12,24 +12,41 @@ import { decodePath, encodePath, quotedPath } from '../../env/os/path_bytes.js';
 import { Submounts } from '../../env/os/submounts.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { mapAhead } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
-import type { Attributes, DirectoryReader } from './directory_reader.js';
-import { attributesOf, pathReader } from './directory_reader.js';
+import type { Attributes, DirectoryReader, Listed } from './directory_reader.js';
+import { attributesOf, lstatEntry, pathReader } from './directory_reader.js';
 
 const FAILURES_KEPT_MAX = 1000;
+const STATS_PARALLEL = 8;
+/** The entries of a directory that are looked at together. */
+const PAGE_ENTRIES = 128;
 
 /** The walk below one argument. */
 interface Walk {
   argument: number;
+  dev: bigint;
   submounts: Submounts;
   reader: DirectoryReader;
 }
 
-function namedFile(path: Buffer, { ino, size, nlink }: Attributes, argument: number): NamedFile {
-  return { path, ino, size, nlink, argument };
+interface Child extends Listed {
+  path: Buffer;
+  /** The names from the argument to its directory. */
+  parents: readonly Buffer[];
+  /** Set if an lstat(2) was needed to list it. */
+  file?: NamedFile;
+}
+
+function namedFile(path: Buffer, { ino, size, nlink, view }: Attributes, argument: number):
+NamedFile {
+  return { path, ino, size, nlink, argument, view };
+}
+
+function directoryOf(path: Buffer, ino: bigint, { argument }: Walk): NamedFile {
+  return { path, ino, size: 0, nlink: 1, argument, isDirectory: true };
 }
 
 export class FileArguments {
@@ -77,6 +94,11 @@ export class FileArguments {
 
   /** @param dev the volume's device number */
   async *files(dev: bigint): AsyncGenerator<NamedFile, void, undefined> {
+    for await (const page of this.pages(dev)) yield* page;
+  }
+
+  /** `files`, many at a time. */
+  async *pages(dev: bigint): AsyncGenerator<NamedFile[], void, undefined> {
     for (const [argument, path] of this.paths.map(encodePath).entries()) {
       const stats = await this.attempt(path, () => fs.promises.stat(path, { bigint: true }));
       if (stats === null) continue;
@@ -87,12 +109,12 @@ export class FileArguments {
   }
 
   /** For an additional walk, whose failures do not count. */
-  filesSilently(dev: bigint): AsyncIterable<NamedFile> {
+  silently(): FileArguments {
     const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command,
       this.withDirectories);
     silent.paths = this.paths;
     silent.reader = this.reader;
-    return silent.files(dev);
+    return silent;
   }
 
   private async attempt<T>(path: Buffer, call: () => Promise<T>): Promise<T | null> {
@@ -105,38 +127,91 @@ export class FileArguments {
   }
 
   private async *walk(path: Buffer, stats: fs.BigIntStats, argument: number):
-  AsyncGenerator<NamedFile> {
+  AsyncGenerator<NamedFile[]> {
     // A relative path works even if its real path is too long or not searchable.
     const real = stats.isFile() ? null
       : await fs.promises.realpath(path, 'buffer').catch(() => null);
     const submounts = real === null ? new Submounts() : Submounts.below(decodePath(real));
     const reader = real === null || submounts.hasBindMounts ? pathReader : this.reader;
     const top = attributesOf(stats);
-    if (top.type === 'file') yield namedFile(path, top, argument);
-    else yield* this.below(path, top, { argument, submounts, reader }, []);
+    if (top.type === 'file') yield [namedFile(path, top, argument)];
+    else yield* this.below(path, top.ino, { argument, dev: top.dev, submounts, reader }, []);
+  }
+
+  /** @returns the attributes of the entries that exist, and are in the volume */
+  private async lstatAll<T extends { path: Buffer }>(entries: readonly T[], { dev }: Walk):
+  Promise<Map<T, Attributes>> {
+    const all = new Map<T, Attributes>();
+    await forEachLimit(entries, STATS_PARALLEL, async (entry) => {
+      const found = await this.attempt(entry.path, () => lstatEntry(entry.path));
+      if (found?.dev === dev) all.set(entry, found);
+    });
+    return all;
   }
 
   /** @param relative the names from the argument to the directory `path` */
-  private async *below(path: Buffer, { ino, dev }: Attributes, walk: Walk,
-    relative: readonly Buffer[]): AsyncGenerator<NamedFile> {
+  private async *below(path: Buffer, ino: bigint, walk: Walk, relative: readonly Buffer[]):
+  AsyncGenerator<NamedFile[]> {
+    const { argument, reader } = walk;
+    if (this.withDirectories) yield [directoryOf(path, ino, walk)];
+
+    // A page spans directories, because most of them are much smaller than a batch call.
+    for await (const page of reader.describe(this.list(path, ino, walk, relative))) {
+      const undescribed = page.filter(([{ file }, found]) => !file && !found);
+      const stats = await this.lstatAll(undescribed.map(([child]) => child), walk);
+
+      const files: NamedFile[] = [];
+      for (const [child, described] of page) {
+        const found = described ?? stats.get(child);
+        if (child.file) {
+          files.push(child.file);
+        } else if (found?.type === 'file') {
+          files.push(namedFile(child.path, found, argument));
+        } else if (found?.type === 'directory') {
+          // It has replaced the file since the listing.
+          yield files.splice(0);
+          yield* this.below(child.path, found.ino, walk, [...child.parents, child.name]);
+        }
+      }
+      yield files;
+    }
+  }
+
+  /** Lists a tree depth first, and each directory by name. */
+  private async *list(path: Buffer, dirIno: bigint, walk: Walk, parents: readonly Buffer[]):
+  AsyncGenerator<Child[]> {
     const { argument, submounts, reader } = walk;
-    if (this.withDirectories) yield { path, ino, size: 0, nlink: 1, argument, isDirectory: true };
-
-    const entries = await this.attempt(path, () => reader.entries(path, ino)) ?? [];
+    const entries = await this.attempt(path, () => reader.entries(path, dirIno)) ?? [];
     const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
-    const wanted = entries.filter(({ name }) => ino !== ROOT_INO || name.toString() !== STATE_DIR)
-      .filter(({ name }) => !submounts.covers([...relative, name]))
+    const wanted = entries
+      .filter(({ name }) => dirIno !== ROOT_INO || name.toString() !== STATE_DIR)
+      .filter(({ name }) => !submounts.covers([...parents, name]))
       .sort((a, b) => Buffer.compare(a.name, b.name));
-    const children = mapAhead(wanted, reader.parallel, async (entry) => {
-      const child = Buffer.concat([prefix, entry.name]);
-      const found = await this.attempt(child, () => reader.attributes(child, entry));
-      return { name: entry.name, child, found };
-    });
 
-    for await (const { name, child, found } of children) {
-      if (found?.dev !== dev) continue;
-      if (found.type === 'file') yield namedFile(child, found, argument);
-      if (found.type === 'directory') yield* this.below(child, found, walk, [...relative, name]);
+    for (let at = 0; at < wanted.length; at += PAGE_ENTRIES) {
+      const page = wanted.slice(at, at + PAGE_ENTRIES)
+        .map(({ name, ino }) => ({ name, ino, path: Buffer.concat([prefix, name]) }));
+      const stats = await this.lstatAll(page.filter(({ ino }) => ino === undefined), walk);
+
+      const children: Child[] = [];
+      for (const entry of page) {
+        const found = stats.get(entry);
+        const ino = entry.ino ?? found?.ino;
+        if (ino === undefined || found?.type === 'other') continue;
+
+        const child: Child = { name: entry.name, path: entry.path, ino, dirIno, parents };
+        if (found?.type !== 'directory') {
+          children.push(found ? { file: namedFile(child.path, found, argument), ...child } : child);
+          continue;
+        }
+
+        if (this.withDirectories) {
+          children.push({ file: directoryOf(child.path, ino, walk), ...child });
+        }
+        yield children.splice(0);
+        yield* this.list(child.path, ino, walk, [...parents, child.name]);
+      }
+      yield children;
     }
   }
 }

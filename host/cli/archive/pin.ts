@@ -48,7 +48,7 @@ async function checkAndPinDirectories(io: CommandIo, named: FileArguments, volum
   const directories: bigint[] = [];
   await withProgress(io, (progress) => { progress.print(`checked ${amountText(planned)}`); },
     async () => {
-      for await (const batch of batchesOf(named.filesSilently(volume.root.dev))) {
+      for await (const batch of batchesOf(named.silently().files(volume.root.dev))) {
         const reply = await sender(planned)(batch.map(({ ino }) => ino));
         if (reply.planned === undefined) {
           throw errnoError('EDQUOT', `nothing was pinned: ${reply.refusal ?? ''}`);

@@ -7,7 +7,7 @@
  */
 import {
   BLOCK_BYTES, STAGE_FILES_PARALLEL, StageJob, openVolumeAsUser, pendingOffline, stageByReading,
-  stageWindowBytes, stagingAsRoot, thawByReading,
+  stageViewOf, stageWindowBytes, stagingAsRoot, thawByReading,
 } from '../../archiver.js';
 import type { MountedVolume, NamedFile, OfflineFile, StageMethod } from '../../archiver.js';
 import { forEachLimit, withTimeout } from '../../util/async.js';
@@ -34,14 +34,14 @@ async function stageAll(args: Args, io: CommandIo, named: FileArguments, volume:
   // The agents serve requests one after another, so the files need not fit together.
   const job = new StageJob(named, method,
     isRequest ? Infinity : Number((await volume.fs.stat()).totalDataBlocks) * BLOCK_BYTES);
-  const walk = (): AsyncIterable<NamedFile> => named.files(volume.root.dev);
+  const walk = (): AsyncIterable<NamedFile[]> => named.pages(volume.root.dev);
   const totalBytes = isRequest ? 0 : await progressTotal(io, named, volume, pendingOffline(method));
   await withProgress<unknown>(io, (progress) => {
     const plannedBytes = Math.max(totalBytes, job.plannedBytes);
     if (isRequest) progress.print(`requested ${amountText(job.total)}`);
     else showBytes(progress, 'staging', method.fetchedBytes(), plannedBytes);
   }, () => (isRequest ? job.pass(walk())
-    : job.run(walk, () => named.filesSilently(volume.root.dev))));
+    : job.run(walk, () => named.silently().pages(volume.root.dev))));
   const { total } = job;
   io.out(`${isRequest ? 'requested' : 'staged'} ${amountText(total)}`);
   io.result({ ...total, ...named.result });
@@ -103,7 +103,7 @@ export const stageCommand = archiveCommand({
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
     if (!isRoot()) return runInAgent(io, named, 'stage', 'requested');
     return withArchive(args, io, (ctx, volume) => {
-      named.reader = batchReader(ctx, volume);
+      named.reader = batchReader(ctx, volume, (row) => stageViewOf(ctx, row));
       return stageAll(args, io, named, volume, stagingAsRoot(ctx, args.flag('no-wait')));
     }, { path: named.volumePath });
   },
