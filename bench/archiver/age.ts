@@ -40,7 +40,7 @@ import {
 import { openMountedVolume } from '../../host/archiver/volume/mounted_volume.js';
 import { deleteObject, setFact } from '../../host/archiver/store/objects.js';
 import { readRecords } from '../../host/archiver/state/record.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';

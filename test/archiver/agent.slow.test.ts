@@ -9,7 +9,7 @@ import { Context } from '../../host/archiver/store/context.js';
 import { dryRun } from '../../host/archiver/commands/dry_run.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
 import { encodeRecord } from '../../host/archiver/state/record.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { SEGMENTS_MAX, segmentRanges } from '../../host/archiver/format/segments.js';
 import { forgetTarget, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';

@@ -1,20 +1,188 @@
-/** The agent's use of batch calls: what they refuse is done with the same care by single calls. */
+/** Rows and their two executors: what batch calls refuse, single calls do with the same care. */
 import t from 'tap';
 import type { Filesystem } from '../../host/api/filesystem.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { MovesPass } from '../../host/archiver/agent/moves_pass.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
-import { InodeBatch } from '../../host/archiver/volume/inode_batch.js';
+import type { XattrEdit } from '../../host/archiver/volume/change_all.js';
+import { editAll } from '../../host/archiver/volume/change_all.js';
+import type { Row } from '../../host/archiver/volume/row.js';
+import type { ReadOptions } from '../../host/archiver/volume/row_pages.js';
+import { readRows, rowPages } from '../../host/archiver/volume/row_pages.js';
+import { ledgerPath } from '../../host/archiver/state/ledger.js';
+import { pinName } from '../../host/archiver/state/file_pins.js';
 import { MountedBatch } from '../../host/archiver/volume/mounted_batch.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseAll } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { errnoError } from '../../host/observe/errors.js';
-import { forEachLimit } from '../../host/util/async.js';
 import { countCalls } from './call_counts.js';
 import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimBatch } from './sim_batch.js';
+import type { SimVolume } from './sim_volume.js';
+
+const WHOLE = { xattrs: () => true, visible: true, links: true, paths: true };
+const EXECUTORS = ['batch calls', 'single calls', 'refusals'] as const;
+
+function volumeWith(s: Scene, executor: typeof EXECUTORS[number]): SimVolume {
+  const volume = s.mount.volume();
+  if (executor === 'single calls') volume.batch = null;
+  if (executor === 'refusals') (volume.batch as SimBatch).refuses = (ino) => ino % 3n === 0n;
+  return volume;
+}
+
+const inosOf = (s: Scene, names: string[]): bigint[] => names.map((name) => s.mount.find(name).ino);
+
+function rowsOf(s: Scene, volume: SimVolume, inos: bigint[], options: ReadOptions):
+Promise<(Row | null)[]> {
+  return s.with(async (ctx) => {
+    const rows: (Row | null)[] = [];
+    for await (const { row } of readRows(ctx, inos, options)) rows.push(row);
+    return rows;
+  }, volume);
+}
+
+/** @returns the outcome for each file */
+function release(s: Scene, volume: SimVolume, names: string[]): Promise<Record<string, string>> {
+  return s.with(async (ctx) => {
+    const outcomes: Record<string, string> = {};
+    const files = names.map((name) => ({ name, ino: s.mount.find(name).ino }));
+    await releaseAll(ctx, new StageService(ctx), files, await Evidence.gather(ctx),
+      ({ name }, result) => { outcomes[name] = 'reason' in result ? result.reason : 'released'; });
+    return outcomes;
+  }, volume);
+}
+
+void t.test('both executors read the same rows, in the order of the items', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('d');
+  const names = Array.from({ length: 30 }, (_, nr) => `d/f${nr}`);
+  await s.write(...names);
+  s.mount.setXattr('d/f1', 'user.a', Buffer.from('b'));
+  await s.once();
+  const inos = [...inosOf(s, [...names].reverse()), 999_999n, ...inosOf(s, ['d'])];
+
+  const found = [];
+  for (const executor of EXECUTORS) {
+    const rows = await rowsOf(s, volumeWith(s, executor), inos, WHOLE);
+    t.strictSame(rows.map((row) => row?.paths.join()), [...[...names].reverse(), undefined, 'd']);
+    found.push(rows.map((row) =>
+      row && [row.posix, row.stat, row.links, Object.fromEntries(row.xattrs)]));
+  }
+  t.strictSame(found.slice(1), [found[0], found[0]]);
+});
+
+void t.test('a part that was not requested does not look absent', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  s.mount.setXattr('a', FLAGS, Buffer.from('4'));
+  const [row] =
+    await rowsOf(s, volumeWith(s, 'single calls'), inosOf(s, ['a']), { xattrs: () => false });
+  t.strictSame(row?.names('hidden'), [FLAGS]);
+  t.throws(() => row?.xattr(FLAGS), /read without scoutfs/);
+  t.throws(() => row?.paths, /read without paths/);
+});
+
+void t.test('the error of one inode leaves the other rows of its page', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a', 'b');
+  const [inos, volume] = [inosOf(s, ['a', 'b']), volumeWith(s, 'single calls')];
+  const open = volume.open.bind(volume);
+  volume.open = (ino) => (ino === inos[0] ? Promise.reject(errnoError('EIO')) : open(ino));
+  const [a, b] = await s.with(async (ctx) => (await rowPages(ctx, inos).next()).value ?? [], volume);
+  t.throws(() => a?.row, errnoError('EIO'));
+  t.equal(b?.row?.stat.size, 5000);
+});
+
+void t.test('with 64 KiB of xattrs on every file, pages stay small', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const value = Buffer.alloc(32 << 10, 'x');
+  const inos = Array.from({ length: 700 }, (_, nr) => {
+    const node = s.mount.create(`f${nr}`, 0o100644);
+    node.xattrs.set('user.a', value).set('user.b', value);
+    return node.ino;
+  });
+
+  for (const executor of EXECUTORS) {
+    const pages = await s.with(async (ctx) => {
+      const all: (bigint | undefined)[][] = [];
+      for await (const page of rowPages(ctx, inos, WHOLE)) all.push(page.map(({ row }) => row?.ino));
+      return all;
+    }, volumeWith(s, executor));
+    t.strictSame(pages.flat(), inos, executor);
+    // 8 MiB, and the call of 128 inodes that reaches them.
+    const rowsMax = Math.max(...pages.map((page) => page.length));
+    t.ok(rowsMax * 2 * value.length <= 16 << 20, `${rowsMax} rows in a page`);
+  }
+});
+
+void t.test('both executors release the same files, and give the same reasons', async (t) => {
+  for (const executor of EXECUTORS) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await s.write('a', 'b', 'c', 'pinned', 'changed');
+    s.mount.setXattr('b', 'user.large', Buffer.alloc(65_535, 'x'));
+    s.mount.setXattr('pinned', pinName(0), Buffer.from('{}'));
+    await s.once();
+    await s.mount.write('changed', bytesOf('other'));
+
+    t.strictSame(await release(s, volumeWith(s, executor), ['a', 'b', 'c', 'pinned', 'changed']), {
+      a: 'released', b: 'released', c: 'released', changed: 'it has no copy yet',
+      pinned: "it is pinned by root, who can run 'scoutfs archive unpin PATH'",
+    }, executor);
+    t.strictSame(s.offline('a', 'b', 'c', 'pinned', 'changed'), ['a', 'b', 'c']);
+  }
+});
+
+void t.test('a release describes each small file once, and opens none', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const names = Array.from({ length: 20 }, (_, nr) => `f${nr}`);
+  await s.write(...names);
+  await s.once();
+  const volume = s.mount.volume();
+  const calls = countCalls(volume, names.map((name) => s.mount.find(name)));
+  await release(s, volume, names);
+  t.strictSame([s.offline(...names), calls.described, calls.opens], [names, names.length, 0]);
+});
+
+void t.test('a file that is pinned after its row was read stays online', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a', 'b');
+  await s.once();
+  const volume = s.mount.volume();
+  const batch = volume.batch as SimBatch;
+  const releaseInodes = batch.release.bind(batch);
+  batch.release = (files) => {
+    s.mount.setXattr('a', pinName(0), Buffer.from('{}'));
+    return releaseInodes(files);
+  };
+  t.match(await release(s, volume, ['a', 'b']), { a: /pinned by root/ });
+  t.strictSame(s.offline('a', 'b'), ['b']);
+});
+
+void t.test('after waiting for a slow target, a release looks at the others again', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  const [object = ''] = s.containers();
+  await s.write('b');
+  await s.once();
+  const volume = s.mount.volume();
+  const openPath = volume.openPath.bind(volume);
+  const slow = ledgerPath(BigInt(/"segments":\[\[\d+,\d+,"(\d+)"/
+    .exec([...s.mount.find('b').xattrs.values()].join())?.[1] ?? ''));
+  // The first read of the ledger is for the rules, and the second for the evidence.
+  let reads = 0;
+  volume.openPath = async (path) => {
+    if (path === slow && ++reads === 2) {
+      await s.clock.sleep(10 * MINUTE_MS);
+      s.near.objects.delete(object);
+    }
+    return openPath(path);
+  };
+  await release(s, volume, ['a', 'b']);
+  t.strictSame(s.offline('a', 'b'), ['b']);
+});
 
 void t.test('a refused release looks at the target again after waiting for a slot', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
@@ -34,27 +202,26 @@ void t.test('a refused release looks at the target again after waiting for a slo
     return open(ino);
   };
   s.clock.after(5 * MINUTE_MS, () => s.near.objects.delete(object));
-  await s.with(async (ctx) => {
-    const [stager, evidence] = [new StageService(ctx), await Evidence.gather(ctx)];
-    await forEachLimit([...large, 'small'], evidence.inodes.parallel, async (name) => {
-      await releaseFile(ctx, stager, s.mount.find(name).ino, evidence);
-    });
-  }, volume);
+  await release(s, volume, [...large, 'small']);
   t.strictSame(s.offline(...large, 'small'), large);
 });
 
-void t.test('a change is not based on an outdated snapshot', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  await s.write('a');
-  s.mount.setXattr('a', FLAGS, Buffer.from('x'));
-  s.cluster.commitAll();
-  let runs = 0;
-  await s.with((ctx) => new InodeBatch(ctx).use(s.mount.find('a').ino, async (file) => {
-    const value = await file.getXattr(FLAGS);
-    if (runs++ === 0) s.mount.setXattr('a', FLAGS, Buffer.from('xy'));
-    await file.setXattr(FLAGS, Buffer.from(`${String(value)}z`));
-  }));
-  t.equal(s.flags('a'), 'xyz');
+void t.test('an edit is not based on an outdated row', async (t) => {
+  for (const executor of EXECUTORS) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await s.write('a');
+    s.mount.setXattr('a', FLAGS, Buffer.from('x'));
+    s.cluster.commitAll();
+    const judge = (row: Row): XattrEdit =>
+      ({ set: [{ name: FLAGS, value: Buffer.from(`${String(row.xattr(FLAGS))}z`), create: false }] });
+    await s.with(async (ctx) => {
+      for await (const page of rowPages(ctx, inosOf(s, ['a']), WHOLE)) {
+        s.mount.setXattr('a', FLAGS, Buffer.from('xy'));
+        await editAll(ctx, page, { parts: WHOLE, judge });
+      }
+    }, volumeWith(s, executor));
+    t.equal(s.flags('a'), 'xyz', executor);
+  }
 });
 
 void t.test('after a directory rename, only files that need a copy are opened', async (t) => {

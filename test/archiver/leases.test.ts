@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { errnoError } from '../../host/observe/errors.js';

@@ -8,7 +8,7 @@ import type { Context } from '../../host/archiver/store/context.js';
 import { DAY_MS } from '../../host/archiver/tuning.js';
 import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js';
 import type { ReleaseResult } from '../../host/archiver/reclaim/release.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { StageService } from '../../host/archiver/stage/stage.js';

@@ -6,7 +6,7 @@ import { whileServing } from '../../host/archiver/agent/serving.js';
 import { WaiterService } from '../../host/archiver/agent/waiters.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';

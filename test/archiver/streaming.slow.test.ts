@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { releaseFile } from '../../host/archiver/reclaim/release.js';
+import { releaseFile } from '../../host/archiver/reclaim/release_all.js';
 import { Evidence } from '../../host/archiver/reclaim/release_evidence.js';
 import { StageService, TOO_LARGE } from '../../host/archiver/stage/stage.js';
 import { errnoOf } from '../lib/server.js';

@@ -3,7 +3,7 @@
  *
  * Invariant: a count that is abandoned gives 'enough', so no writer fails on a partial result.
  */
-import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
+import { hidesReleasable, releasableUnwrittenIn } from '../reclaim/prealloc.js';
 import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
 import { unexpired } from '../state/file_pins.js';
 import { REPAIR } from '../state/ledger.js';
@@ -11,6 +11,7 @@ import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
+import { rowOf } from '../volume/row.js';
 import type { Position } from '../volume/volume.js';
 import { BLOCK_BYTES, isBefore } from '../volume/volume.js';
 import type { Outlook } from './pressure_decision.js';
@@ -101,8 +102,9 @@ export class ReleasableSpace {
     try {
       await using file = await ctx.volume.open(ino);
       if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
-      const stat = await file.stat();
-      const bytes = stat.onlineBlocks * BLOCK_BYTES + await releasableUnwrittenBytes(file, stat);
+      const row = await rowOf(ctx.volume, file, { extents: hidesReleasable });
+      const { stat } = row;
+      const bytes = stat.onlineBlocks * BLOCK_BYTES + releasableUnwrittenIn(row);
       if (bytes === 0) return 0;
 
       const view = await inspect(ctx, file, stat);

@@ -11,15 +11,14 @@ import { listOf, u64Of } from '../../observe/archive/stored.js';
 import { forEachLimit } from '../../util/async.js';
 import type { ForeignJob, Peers } from '../copy/job_queue.js';
 import { JobQueue } from '../copy/job_queue.js';
-import type { Impatient } from '../reclaim/release.js';
-import { releaseFile } from '../reclaim/release.js';
+import type { Impatient } from '../reclaim/release_all.js';
+import { releaseFile } from '../reclaim/release_all.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
-import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { readRows } from '../volume/row_pages.js';
 import type { Position } from '../volume/volume.js';
-import { candidateBytes } from './release_search.js';
+import { CANDIDATE_PARTS, candidateBytes } from './release_search.js';
 
 /** A job has at least this share of `tuning.containerBytes`, because it costs several commits. */
 const JOB_SHARE = 1 / 8;
@@ -40,9 +39,9 @@ export class ReleaseJobs {
       { targets: ctx.targets.all.map(({ name }) => name), width: ctx.tuning.fileParallel });
   }
 
-  /** Calls `release` for each file, unless another agent has released it. */
-  async forEach(chosen: readonly Chosen[], parallel: number,
-    release: (ino: bigint) => Promise<void>): Promise<void> {
+  /** Calls `release` for groups of the files, except those that another agent has released. */
+  async run(chosen: readonly Chosen[], release: (files: readonly Position[]) => Promise<void>):
+  Promise<void> {
     const { containerBytes, smallBytes } = this.ctx.tuning;
     const [own, jobs]: [Chosen[], Chosen[][]] = [[], []];
     const ownBytesMax = this.queue.sharedJobs > 0 ? smallBytes : Infinity;
@@ -62,8 +61,7 @@ export class ReleaseJobs {
     await forEachLimit([own, ...jobs], Infinity, async (files) => {
       let left: Position[] = files;
       let onlineBytes = files.reduce((sum, { bytes }) => sum + bytes, 0);
-      const run = (): Promise<boolean> =>
-        forEachLimit(left, parallel, ({ ino }) => release(ino)).then(() => true);
+      const run = (): Promise<boolean> => release(left).then(() => true);
       await (files === own ? run() : this.queue.run({
         describe: () => ({ kind: 'release', files: left.map(({ ino, seq }) => [ino, seq]) }), run,
         // One release can take hours, but frees blocks at each step.
@@ -108,11 +106,11 @@ export class ReleaseJobs {
   }
 
   /** What each release would free; null after an error, which that release reports. */
-  private sizesOf(files: readonly Position[]): Promise<(number | null)[]> {
-    const inodes = new InodeBatch(this.ctx);
-    return Promise.all(files.map((at) => candidateBytes(inodes, at).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    })));
+  private async sizesOf(files: readonly Position[]): Promise<(number | null)[]> {
+    const sizes: (number | null)[] = [];
+    for await (const read of readRows(this.ctx, files, CANDIDATE_PARTS)) {
+      sizes.push(read.hasFailed ? null : candidateBytes(read.row, read.item));
+    }
+    return sizes;
   }
 }

@@ -2,9 +2,8 @@
  * Releases files for a command, whatever their last use. The checks are the agent's; a catalogue
  * part is written first if the files need one.
  */
-import { forEachLimit } from '../../util/async.js';
 import type { ReleaseResult } from '../reclaim/release.js';
-import { releaseFile } from '../reclaim/release.js';
+import { releaseAll } from '../reclaim/release_all.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import { unmarkBusy } from '../state/busy.js';
@@ -44,9 +43,8 @@ export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager
     if (attempt > 1) await caller.fillTargets();
     const evidence = await Evidence.gather(ctx);
     const [left, leased]: [F[], bigint[]] = [[], []];
-    await forEachLimit(open, evidence.inodes.parallel, async (file) => {
-      caller.stop.check();
-      const result = await releaseFile(ctx, stager, file.ino, evidence);
+    const lagging = new Set<string>();
+    await releaseAll(ctx, stager, open, evidence, (file, result) => {
       const isLeased = attempt === 0 && result.outcome === 'refused' && result.cause === 'leased';
       if (isLeased) leased.push(file.ino);
       const needsPart = result.outcome === 'uncatalogued' ? attempt < CATALOGUE_ATTEMPTS
@@ -56,10 +54,9 @@ export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager
         return;
       }
       left.push(file);
-      for (const name of 'lagging' in result ? result.lagging : []) {
-        await ctx.targets.get(name).require();
-      }
-    });
+      for (const name of 'lagging' in result ? result.lagging : []) lagging.add(name);
+    }, { stop: caller.stop });
+    for (const name of lagging) await ctx.targets.get(name).require();
     await awaitLeases(ctx, leased);
     for (const ino of leased) await unmarkBusy(ctx.volume, ino);
     open = left;

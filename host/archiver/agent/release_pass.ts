@@ -13,10 +13,13 @@
  * has read (`release_unread.ts`). Under pressure, the unread files of a request that does not fit
  * go first, before anybody's working set.
  */
+import type { OpenFor } from '../../api/by_number.js';
 import { ALL_SEQS } from '../../observe/archive/space_protocol.js';
-import { backoffMs, forEachLimit, mapAhead } from '../../util/async.js';
+import { backoffMs, forEachLimit } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
-import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
+import type { ReleaseResult } from '../reclaim/release.js';
+import { OPEN_FOR_WRITING } from '../reclaim/release.js';
+import { releaseAll } from '../reclaim/release_all.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import { isBusy, markBusy } from '../state/busy.js';
@@ -24,11 +27,14 @@ import { Cursor, endOf } from '../state/cursor.js';
 import { STATE } from '../state/keys.js';
 import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
+import { UNREAD } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import { trialTenure } from '../store/trial_volume.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Position } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import type { Need } from './in_use.js';
@@ -36,7 +42,7 @@ import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';
 import type { Chosen, ReleaseJobs } from './release_jobs.js';
 import type { Walk } from './release_search.js';
-import { BARREN_SHARE, GapSearch, NewestFiles, candidateBytes, unsavedCursor }
+import { BARREN_SHARE, CANDIDATE_PARTS, GapSearch, NewestFiles, candidateBytes, unsavedCursor }
   from './release_search.js';
 import type { UnreadFiles } from './release_unread.js';
 import type { Roster } from './roster.js';
@@ -47,6 +53,15 @@ const BATCH_FILES = 1000;
 const MOUNTS_MAX = 256;
 /** The pause before postponed files are tried again doubles up to this many `tuning.pollMs`. */
 const RETRY_POLLS_MAX = 60;
+const WALK_PARTS = { ...CANDIDATE_PARTS, xattrs: (name: string) => name === UNREAD };
+
+interface Visit {
+  at: Position;
+  /** Null unless a release would free something. */
+  row: Row | null;
+  bytes: number;
+  openFor: OpenFor | null;
+}
 
 interface Due {
   excessBytes: number;
@@ -178,14 +193,9 @@ export class ReleasePass {
     let goalBytes = excessBytes / this.roster.activeAgents;
     let passed: Position | null = null;
     let [visited, isAtEnd] = [0, true];
-    const inodes = new InodeBatch(ctx);
-    const visits = mapAhead(cursor.ahead(lastSeq, gaps), inodes.parallel, async (at) => {
-      const allocated = await this.onlineBytes(inodes, at);
-      const online = allocated > 0 && await this.skips(inodes, at, cursor, due) ? 0 : allocated;
-      return { at, online, openFor: online === 0 ? null : await ctx.volume.openFor?.(at.ino) };
-    });
-    for await (const { at, online, openFor = null } of visits) {
+    for await (const { at, row, bytes: allocated, openFor } of this.visits(cursor, lastSeq, gaps)) {
       ctx.stop.check();
+      const online = row === null || this.skips(row, cursor, due) ? 0 : allocated;
       const need = goalBytes <= 0 ? 'idle' : this.pressure.isOn ? 'urgent' : 'space';
       const isKept = online > 0 && this.inUse.keeps(at, openFor, need);
       const bytes = isKept ? 0 : online;
@@ -202,15 +212,16 @@ export class ReleasePass {
     }
     if (chosen.length > 0) {
       const evidence = await Evidence.gather(ctx);
-      await this.jobs.forEach(chosen, evidence.inodes.parallel, async (ino) => {
-        const result = await releaseFile(ctx, this.stager, ino, evidence, this.pressure);
+      const onDone = ({ ino }: Position, result: ReleaseResult): void => {
         if (result === OPEN_FOR_WRITING) kept.push({ ino, isOpen: true, need: 'space' });
         if (result.outcome === 'released') this.inUse.forget(ino);
         if (result.outcome !== 'uncatalogued' && result.outcome !== 'unreachable') return;
         cursor.hold();
         this.postponed.add(result.reason);
         for (const name of result.lagging ?? []) this.lagging.add(name);
-      });
+      };
+      await this.jobs.run(chosen, (files) =>
+        releaseAll(ctx, this.stager, files, evidence, onDone, { impatient: this.pressure }));
       // Freed blocks are counted, and can be used again, only after a commit.
       await ctx.volume.sync();
     }
@@ -227,17 +238,16 @@ export class ReleasePass {
   }
 
   /** Whether a walk leaves a file alone because of the stage requests. */
-  private async skips(inodes: InodeBatch, { ino }: Position, cursor: Cursor, due: Due):
-  Promise<boolean> {
+  private skips(row: Row, cursor: Cursor, due: Due): boolean {
     const { pressure, unread } = this;
-    if (due.isSurplusOnly === true) return !await unread.isSurplus(inodes, ino);
+    if (due.isSurplusOnly === true) return !unread.isSurplus(row);
 
-    if (unread.isBeingStaged(ino)) {
+    if (unread.isBeingStaged(row.ino)) {
       cursor.hold();
       this.postponed.add('it is being staged');
       return true;
     }
-    if (pressure.isOn || !await unread.isProtected(inodes, ino)) return false;
+    if (pressure.isOn || !unread.isProtected(row)) return false;
 
     cursor.hold();
     this.protectedFor = unread.key;
@@ -271,15 +281,27 @@ export class ReleasePass {
     return Math.max(0, this.isDraining ? usedBytes - low * totalBytes : 0, neededBytes - freeBytes);
   }
 
-  private async onlineBytes(inodes: InodeBatch, at: Position): Promise<number> {
+  private async *visits(cursor: Cursor, lastSeq: bigint, gaps: ReleaseGaps): AsyncGenerator<Visit> {
+    // One more than a batch shows that the walk is not at its end.
+    const options = { ...WALK_PARTS, itemsMax: this.ctx.tuning.batchFiles + 1 };
+    for await (const page of rowPages(this.ctx, cursor.ahead(lastSeq, gaps), options)) {
+      yield* await Promise.all(page.map((read) => this.visit(read)));
+    }
+  }
+
+  private async visit(read: Read<Position>): Promise<Visit> {
+    const [{ volume }, { item: at }] = [this.ctx, read];
+    let row: Row | null = null;
     try {
-      return await candidateBytes(inodes, at);
+      ({ row } = read);
     } catch (e) {
       // The copy cursor reports such a file.
-      if (isFatal(e)) throw e;
-      if (isBusy(e)) await markBusy(this.ctx.volume, at.ino);
-      return 0;
+      if (isBusy(e)) await markBusy(volume, at.ino);
     }
+
+    const bytes = candidateBytes(row, at);
+    if (bytes === 0) return { at, row: null, bytes, openFor: null };
+    return { at, row, bytes, openFor: await volume.openFor?.(at.ino) ?? null };
   }
 }
 

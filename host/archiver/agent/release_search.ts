@@ -8,15 +8,17 @@
  * Invariant: neither decides whether a file may be released, and the release cursor still visits
  * every file that may.
  */
-import { inBatches, mapAhead } from '../../util/async.js';
-import { allocatedBytes } from '../reclaim/prealloc.js';
+import { inBatches } from '../../util/async.js';
+import { allocatedIn, hidesAllocated } from '../reclaim/prealloc.js';
 import { ALL_SHARES, Cursor, earliest, endOf, readCursor } from '../state/cursor.js';
 import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
+import { isNamedFile } from '../volume/row.js';
+import { rowPages } from '../volume/row_pages.js';
 import type { Position } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 
@@ -25,16 +27,16 @@ const RUNS_PER_BATCH = 10;
 /** A batch is barren if fewer of its inodes than this share are due. */
 export const BARREN_SHARE = 1 / 100;
 
+/** What `candidateBytes` needs. */
+export const CANDIDATE_PARTS = { filesOnly: true, xattrs: () => false, extents: hidesAllocated };
+
 /** What a release would free; 0 for anything that has no record, or has been used since. */
-export async function candidateBytes(inodes: InodeBatch, at: Position): Promise<number> {
-  return await inodes.use(at.ino, async (file) => {
-    if (file.posix.type !== 'file' || file.posix.size === 0) return 0;
-    const stat = await file.stat();
-    const bytes = stat.metaSeq > at.seq ? 0 : await allocatedBytes(file, stat);
-    if (bytes === 0) return 0;
-    const ids = recordIds(await file.hiddenXattrNames());
-    return ids.some((id) => id.version === stat.dataVersion) ? bytes : 0;
-  }) ?? 0;
+export function candidateBytes(row: Row | null, at: Position): number {
+  if (row === null || !isNamedFile(row.posix)) return 0;
+  const { size, metaSeq, dataVersion } = row.stat;
+  const bytes = size === 0 || metaSeq > at.seq ? 0 : allocatedIn(row);
+  if (bytes === 0) return 0;
+  return recordIds(row.names('hidden')).some((id) => id.version === dataVersion) ? bytes : 0;
 }
 
 /** Follows the copy cursor, because most files before that one are about to move. */
@@ -71,10 +73,10 @@ export class GapSearch {
 
   /** A file that cannot be examined counts as one. */
   private async hasCandidate(run: readonly Position[]): Promise<boolean> {
-    const inodes = new InodeBatch(this.ctx);
-    const found = mapAhead(run, inodes.parallel, (at) => candidateBytes(inodes, at));
     try {
-      for await (const bytes of found) if (bytes > 0) return true;
+      for await (const page of rowPages(this.ctx, run, CANDIDATE_PARTS)) {
+        if (page.some(({ item, row }) => candidateBytes(row, item) > 0)) return true;
+      }
       return false;
     } catch (e) {
       if (isFatal(e)) throw e;

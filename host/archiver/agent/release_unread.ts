@@ -5,16 +5,24 @@
  * Invariant: until this agent has found its requests, every unread file is protected.
  */
 import type { Unread } from '../state/stage_requests.js';
-import { readUnread } from '../state/stage_requests.js';
-import { isFatal } from '../stop.js';
+import { unreadIn } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import { MINUTE_MS } from '../tuning.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
+import type { Row } from '../volume/row.js';
 import type { Backlog } from './request_room.js';
 import { SAME_REQUEST_MS, claimantOf, isProtected, isSameRequest, merged } from './request_room.js';
 import type { Requests } from './requests.js';
 import type { Roster } from './roster.js';
 import type { SeqTimes } from './seq_times.js';
+
+/** A malformed mark counts as none. */
+function markOf(row: Row): Unread | null {
+  try {
+    return unreadIn(row);
+  } catch {
+    return null;
+  }
+}
 
 export class UnreadFiles {
   private backlogs: readonly Backlog[] | null = null;
@@ -43,9 +51,9 @@ export class UnreadFiles {
     this.backlogs = backlogs && merged([...backlogs, ...this.roster.backlogs]);
   }
 
-  async isProtected(inodes: InodeBatch, ino: bigint): Promise<boolean> {
+  isProtected(row: Row): boolean {
     const { backlogs } = this;
-    const file = backlogs?.length === 0 ? null : await this.read(inodes, ino);
+    const file = backlogs?.length === 0 ? null : markOf(row);
     return file !== null && (backlogs === null || isProtected(file, backlogs));
   }
 
@@ -55,8 +63,8 @@ export class UnreadFiles {
   }
 
   /** Whether a file belongs to a request that does not fit on the device. */
-  async isSurplus(inodes: InodeBatch, ino: bigint): Promise<boolean> {
-    const file = await this.read(inodes, ino);
+  isSurplus(row: Row): boolean {
+    const file = markOf(row);
     return file !== null && this.waiting.some((backlog) => isSameRequest(file, backlog));
   }
 
@@ -69,13 +77,5 @@ export class UnreadFiles {
 
   private get waiting(): Backlog[] {
     return this.backlogs?.filter(({ wantedBytes }) => wantedBytes > 0) ?? [];
-  }
-
-  private read(inodes: InodeBatch, ino: bigint): Promise<Unread | null> {
-    return inodes.use(ino, readUnread).catch((e: unknown) => {
-      // The release reports an error of the file, and a malformed mark counts as none.
-      if (isFatal(e)) throw e;
-      return null;
-    });
   }
 }

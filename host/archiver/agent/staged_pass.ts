@@ -5,7 +5,7 @@
  * file online, and readers would fill the device. This pass releases the files that this agent has
  * staged and whose lines the catalogue still has (`stage/known_lines.ts`), oldest first.
  */
-import { releaseFile } from '../reclaim/release.js';
+import { releaseFile } from '../reclaim/release_all.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';

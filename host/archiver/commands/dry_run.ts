@@ -11,9 +11,10 @@ import { NOTHING_UNRELEASABLE, whyUnreleasable } from '../reclaim/unreleasable.j
 import { START } from '../state/cursor.js';
 import { isFatal } from '../stop.js';
 import type { Effects } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
+import { rowOf } from '../volume/row.js';
 import type { Position, Space, Volume } from '../volume/volume.js';
 
 export interface Amount {
@@ -70,8 +71,9 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const views = mapAhead(allInodes(volume), batch.parallel, async ({ ino }) => {
     try {
       return await batch.use(ino, async (file) => {
-        const view = await inspect(judge, file);
-        const reason = await whyUnreleasable(volume, file, view, nowMs(clock));
+        const row = await rowOf(volume, file, VIEW_PARTS);
+        const view = inspectRow(judge, row);
+        const reason = whyUnreleasable(row, view, nowMs(clock));
         if (view === null && reason === null) return null;
         return { view, reason, bytes: await allocatedBytes(file, view?.stat ?? await file.stat()) };
       });

@@ -14,41 +14,42 @@ import { clip, uncovered } from '../stage/stage_plan.js';
 import type { FileRecord } from '../state/record.js';
 import type { Range } from '../targets/target.js';
 import type { Row } from '../volume/row.js';
-import { unwrittenBytes, unwrittenIn } from '../volume/unwritten.js';
+import { hidesUnwritten, unwrittenBytes, unwrittenIn } from '../volume/unwritten.js';
 import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 /** Above this much online data, the estimate is not worth listing a file's extents. */
 const ESTIMATED_BYTES_MAX = 2 ** 30;
 
-/** A lower bound. */
-export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Promise<number> {
-  if (stat.onlineBlocks * BLOCK_BYTES > ESTIMATED_BYTES_MAX) return 0;
-  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
-  return (stat.retention ? 0 : inside) + pastEof;
+/** For `RowParts.extents`: whether `releasableUnwrittenIn` needs them. */
+export function hidesReleasable(row: Pick<Row, 'stat' | 'preallocBlocks'>): boolean {
+  return hidesUnwritten(row) && row.stat.onlineBlocks * BLOCK_BYTES <= ESTIMATED_BYTES_MAX;
 }
 
-/** What a release can free. A dense online file costs no call; its blocks past EOF are omitted. */
-export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
-  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
-  return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
+/** A lower bound. */
+export function releasableUnwrittenIn(row: Row): number {
+  const { inside, pastEof } = unwrittenIn(row);
+  return (row.stat.retention ? 0 : inside) + pastEof;
 }
+
+const isDense = ({ onlineBlocks, size }: InodeStat): boolean => onlineBlocks * BLOCK_BYTES >= size;
 
 /** For `RowParts.extents`: whether `allocatedIn` needs them. */
-export function hidesAllocated({ stat, preallocBlocks }: Pick<Row, 'stat' | 'preallocBlocks'>):
-boolean {
-  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
-  return preallocBlocks === null && onlineBytes < stat.size && onlineBytes <= ESTIMATED_BYTES_MAX;
+export function hidesAllocated(row: Pick<Row, 'stat' | 'preallocBlocks'>): boolean {
+  return !isDense(row.stat) && hidesReleasable(row);
 }
 
 /** What a release can free. The blocks past the EOF of a dense online file are omitted. */
 export function allocatedIn(row: Row): number {
-  const { size, onlineBlocks, retention } = row.stat;
-  const onlineBytes = onlineBlocks * BLOCK_BYTES;
-  if (onlineBytes >= size || onlineBytes > ESTIMATED_BYTES_MAX) return onlineBytes;
+  return row.stat.onlineBlocks * BLOCK_BYTES + (isDense(row.stat) ? 0 : releasableUnwrittenIn(row));
+}
 
-  const { inside, pastEof } = unwrittenIn(row);
-  return onlineBytes + (retention ? 0 : inside) + pastEof;
+/** `allocatedIn` for an open inode. */
+export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
+  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
+  if (!hidesAllocated({ stat, preallocBlocks: null })) return onlineBytes;
+  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+  return onlineBytes + (stat.retention ? 0 : inside) + pastEof;
 }
 
 /**

@@ -1,5 +1,6 @@
 /**
- * Releases the blocks of one file.
+ * The rules of a release, and the release of an open file. `release_all.ts` applies the same rules
+ * to pages of small files.
  *
  * Invariant: blocks are released only if
  *   - every target of the file's rule has a confirmed, good copy of them
@@ -32,15 +33,15 @@ import type { FileRecord, Segment } from '../state/record.js';
 import { BUSY, CONFLICT, createRecord, recordName } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import type { FileView, LedgerCache, Protection } from '../store/inspect.js';
-import { inspect, markFailed, protectionOf } from '../store/inspect.js';
+import type { FileView, LedgerCache, Ledgers } from '../store/inspect.js';
+import { VIEW_PARTS, inspect, inspectRow, markFailed, protectionIn } from '../store/inspect.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_REQUESTED } from '../volume/gateway.js';
-import { withOpen } from '../volume/inode_batch.js';
-import { InodeSnapshot } from '../volume/inode_snapshot.js';
+import { rowOf } from '../volume/row.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
-import { allocatedBytes, releasePreallocated } from './prealloc.js';
+import { allocatedIn, hidesAllocated, releasePreallocated } from './prealloc.js';
 import type { Objection } from './release_evidence.js';
 import { Evidence } from './release_evidence.js';
 import type { SegmentFilter, Unit } from './release_units.js';
@@ -48,12 +49,14 @@ import { unitsOf } from './release_units.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
-const DELETED: Objection = { outcome: 'refused', reason: 'it was deleted' };
+export const DELETED: Objection = { outcome: 'refused', reason: 'it was deleted' };
+const NOT_A_FILE: Objection =
+  { outcome: 'refused', reason: 'it is not a regular file with a name' };
 export const OPEN_FOR_WRITING: Objection =
   { outcome: 'refused', reason: 'a process has it open for writing' };
 const LEASED: Objection = { outcome: 'refused', reason: BUSY_TEXT, cause: 'leased' };
-const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
-const BEING_STAGED: Objection = { outcome: 'unreachable', reason: 'it is waiting to be staged' };
+export const BEING_STAGED: Objection =
+  { outcome: 'unreachable', reason: 'it is waiting to be staged' };
 const CHANGED: Objection = { outcome: 'refused', reason: 'it was changed meanwhile' };
 const USED: Objection =
   { outcome: 'refused', reason: 'a process began to use it, so only a part was released' };
@@ -63,40 +66,55 @@ const PROBES_PARALLEL = 8;
 /** A long release checks policy, ownership and all ledgers again at this interval. */
 const REVIEW_MS = MINUTE_MS;
 
+export const RELEASE_PARTS = { ...VIEW_PARTS, extents: hidesAllocated };
+
 /** A request can wait for room indefinitely, so it must not keep the room that others need. */
 function isKeptForRequest({ flags, stat }: FileView, makesRoom: boolean): boolean {
   return (flags & STAGE_REQUESTED) !== 0n && !(makesRoom && stat.offlineBlocks > 0);
 }
 
-/** As `protectionOf`, but reads several ledgers at once. */
-async function protectionOfEach(ctx: Context, view: FileView, ledgers: LedgerCache):
-Promise<Pick<Protection, 'unusable' | 'lacking'>> {
-  const [record, lacking] = [view.record as FileRecord, [] as Protection['lacking']];
-  for await (const each of mapAhead(record.segments, PROBES_PARALLEL, (segment) =>
-    protectionOf(ctx, { ...view, record: { ...record, segments: [segment] } }, ledgers))) {
-    if (each.unusable !== null) return each;
-    lacking.push(...each.lacking);
-  }
-  return { unusable: null, lacking };
+/** The facts that the rules need for these files. Call it after reading their rows. */
+export async function loadFacts(ctx: Context, views: readonly FileView[], ledgers: LedgerCache):
+Promise<Ledgers> {
+  await ctx.targetFiles.refresh();
+  return ledgers.load(views.filter(({ placement, record, stat }) =>
+    placement.release && record?.version === stat.dataVersion));
 }
 
 /**
  * Why a file must stay online; null if only hash and targets remain to be checked.
  * @param makesRoom the blocks of a partly online file go even if its stage request is pending
  */
-export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache,
-  makesRoom = false): Promise<string | null> {
+function whyKept(ctx: Context, view: FileView, ledgers: Ledgers, makesRoom: boolean):
+string | null {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
   if (!view.placement.release) return "its rule has 'release: never'";
   const pinned = whyPinned(view.pins, ctx.now());
   if (pinned !== null) return pinned;
-  if (await ctx.targetFiles.has(view.ino)) return 'a target needs it for staging';
+  if (ctx.targetFiles.includes(view.ino)) return 'a target needs it for staging';
   if (isKeptForRequest(view, makesRoom)) return 'a stage request is pending';
   if (view.record?.version !== view.stat.dataVersion) return 'it has no copy yet';
-  const { unusable, lacking } = view.record.segments.length <= PROBES_PARALLEL
-    ? await protectionOf(ctx, view, ledgers) : await protectionOfEach(ctx, view, ledgers);
+  const { unusable, lacking } = protectionIn(ctx, view, ledgers);
   const missing = new Set(lacking.flatMap((l) => l.targets));
   return unusable ?? (missing.size === 0 ? null : `it has no copy on ${[...missing].join(', ')}`);
+}
+
+/** `whyKept` for a single file. */
+export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache,
+  makesRoom = false): Promise<string | null> {
+  return whyKept(ctx, view, await loadFacts(ctx, [view], ledgers), makesRoom);
+}
+
+/** @param bytes what the release can free @returns null if the file is to be compared and freed */
+export function judge(ctx: Context, view: FileView, bytes: number, ledgers: Ledgers,
+  makesRoom: boolean): ReleaseResult | null {
+  if (bytes === 0) return { outcome: 'released', bytes: 0 };
+  // A mark moves the file in the index, so it must not be tried again at once.
+  if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
+  // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
+  if (view.names.includes(BUSY)) return LEASED;
+  const reason = whyKept(ctx, view, ledgers, makesRoom);
+  return reason === null ? null : { outcome: 'refused', reason };
 }
 
 /** A release of part of a file. It ends once it has freed `goalBytes`. */
@@ -136,6 +154,20 @@ interface Subject extends Scope {
   seq: bigint;
 }
 
+/** @returns null unless one hash covers the file, and one step frees it */
+export function wholeUnit({ tuning }: Context, { record, stat }: FileView, allocatedBytes: number):
+Unit | null {
+  const first = record?.segments[0];
+  if (first === undefined || first.length !== record?.size) return null;
+  if (stat.offlineBlocks > 0 || needsPieces(record.size, tuning)) return null;
+  return { ...first, allocatedBytes: Math.min(allocatedBytes, roundUpToBlock(record.size)) };
+}
+
+/** Staging moves a file in the index, and so does a release behind a streaming reader. */
+export function mayHaveMoved({ lines }: StageService, { ino, stat }: FileView): boolean {
+  return stat.offlineBlocks > 0 || lines.has(ino);
+}
+
 /** The steps of one release. */
 class Release {
   private freedBytes = 0;
@@ -169,15 +201,12 @@ class Release {
 
   private async runSteps(allocatedBytes: number): Promise<ReleaseResult> {
     const { ctx, stager, subject: { file, record, selection, view: { stat } } } = this;
-    const [first] = record.segments;
-    const isPlain = stat.offlineBlocks === 0 && first?.length === record.size &&
-      !needsPieces(record.size, ctx.tuning) && selection === null;
+    const whole = selection === null ? wholeUnit(ctx, this.subject.view, allocatedBytes) : null;
     const early = await this.probe(this.unprobed.splice(0, PROBES_PARALLEL)) ??
-      await this.compare(isPlain
-        ? [{ ...first, allocatedBytes: Math.min(allocatedBytes, roundUpToBlock(record.size)) }]
+      await this.compare(whole !== null ? [whole]
         : unitsOf(ctx, stager, file, record, selection?.filter, this.subject.skipsDiffering));
     if (early !== null) return early;
-    const extents = isPlain || selection !== null ? [] : await file.extents();
+    const extents = whole !== null || selection !== null ? [] : await file.extents();
     if (await hasDataOutside(ctx, file, record, extents)) return this.conflict();
     const late = await this.free();
     if (late !== null) return late;
@@ -282,8 +311,9 @@ class Release {
   /** The targets are asked again only if their last answer is old. */
   private async probe(segments: readonly Segment[]): Promise<Objection | null> {
     const { evidence, subject: { seq, view } } = this;
-    if (segments.length <= 1) return evidence.check(view, segments, seq);
-    const all = mapAhead(segments, PROBES_PARALLEL, (each) => evidence.check(view, [each], seq));
+    if (segments.length <= 1) return evidence.check({ view, segments, seq });
+    const all = mapAhead(segments, PROBES_PARALLEL, (each) =>
+      evidence.check({ view, segments: [each], seq }));
     for await (const objection of all) if (objection !== null) return objection;
     return null;
   }
@@ -321,10 +351,11 @@ class Release {
   }
 }
 
-async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evidence: Evidence,
-  asked: Scope): Promise<ReleaseResult> {
-  const view = await inspect(ctx, file);
-  if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
+export async function releaseOpen(ctx: Context, stager: StageService, file: Inode,
+  evidence: Evidence, asked: Scope): Promise<ReleaseResult> {
+  const row = await rowOf(ctx.volume, file, asked.selection === null ? RELEASE_PARTS : VIEW_PARTS);
+  const view = inspectRow(ctx, row);
+  if (view === null) return NOT_A_FILE;
 
   let scope = asked;
   if (asked.makesRoom && await hasUncopyableConflict(ctx, view)) {
@@ -333,27 +364,22 @@ async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evid
   }
 
   const { makesRoom, selection } = scope;
-  const bytes = selection === null ? await allocatedBytes(file, view.stat)
-    : view.stat.onlineBlocks * BLOCK_BYTES;
-  if (bytes === 0) return { outcome: 'released', bytes: 0 };
-  // A mark moves the file in the index, so it must not be tried again at once.
-  if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
-  // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
-  if (view.names.includes(BUSY)) return LEASED;
-  const reason = await whyNotReleasable(ctx, view, evidence.ledgers, makesRoom);
-  if (reason !== null) return { outcome: 'refused', reason };
+  const bytes = selection === null ? allocatedIn(row) : view.stat.onlineBlocks * BLOCK_BYTES;
+  const ledgers = await loadFacts(ctx, bytes === 0 ? [] : [view], evidence.ledgers);
+  const result = judge(ctx, view, bytes, ledgers, makesRoom);
+  if (result !== null) return result;
+
   // The mount decides atomically, but only after the hashing, and only for a wholly online file.
-  if (selection === null && !(file instanceof InodeSnapshot) &&
-    await ctx.volume.openFor?.(file.ino) === 'writing') return OPEN_FOR_WRITING;
+  if (selection === null && await ctx.volume.openFor?.(file.ino) === 'writing') {
+    return OPEN_FOR_WRITING;
+  }
   const record = view.record as FileRecord;
-  // Staging moves a file in the index, and so does a release behind a streaming reader.
-  const seq = view.stat.offlineBlocks > 0 || stager.lines.has(file.ino)
-    ? await stager.lines.seqOf(file.ino) : view.stat.metaSeq;
+  const seq = mayHaveMoved(stager, view) ? await stager.lines.seqOf(file.ino) : view.stat.metaSeq;
   return new Release(ctx, stager, evidence, { file, view, record, seq, ...scope }).run(bytes);
 }
 
 /** Marks a file that fails. @param release returns null if the file does not exist */
-async function orMark(ctx: Context, ino: bigint, release: Promise<ReleaseResult | null>):
+export async function orMark(ctx: Context, ino: bigint, release: Promise<ReleaseResult | null>):
 Promise<ReleaseResult> {
   try {
     return await release ?? DELETED;
@@ -365,26 +391,6 @@ Promise<ReleaseResult> {
     await markFailed(ctx, ino, 'release', e);
     return isBusy(e) ? LEASED : { outcome: 'refused', reason: message };
   }
-}
-
-/** For an agent's pass that makes room, and has other files to release. */
-export interface Impatient {
-  /** The files whose writers wait for space. */
-  readonly waitedFor: { has(ino: bigint): boolean };
-}
-
-/** A file that fails is marked. @param impatient does not wait for a stage of the file */
-export function releaseFile(ctx: Context, stager: StageService, ino: bigint, evidence: Evidence,
-  impatient?: Impatient): Promise<ReleaseResult> {
-  const { releases } = stager;
-  const scope = { selection: null, makesRoom: impatient !== undefined };
-  const task = (file: Inode): Promise<ReleaseResult> => (impatient?.waitedFor.has(ino) === true
-    ? Promise.resolve(BEING_WRITTEN) : releaseOpen(ctx, stager, file, evidence, scope));
-  const open = async (): Promise<ReleaseResult> => await withOpen(ctx.volume, ino, task) ?? DELETED;
-  // A snapshot neither stages nor blocks, so it needs no turn.
-  const use = async (): Promise<ReleaseResult> => (impatient === undefined
-    ? await releases.run(ino, open) : await releases.unlessBlocked(ino, open) ?? BEING_STAGED);
-  return orMark(ctx, ino, evidence.inodes.use(ino, task, { readsData: true, opener: { use } }));
 }
 
 /** Releases part of a file. @throws NOT_OWNER */

@@ -10,21 +10,21 @@
  *   - the choice depends only on inode number and size, so all agents and passes agree on it
  *   - nothing here decides whether a file is copied or released
  */
-import { forEachLimit } from '../../util/async.js';
 import { START } from '../state/cursor.js';
 import { unexpired } from '../state/file_pins.js';
 import { STATE } from '../state/keys.js';
 import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { isGatewayScratch } from '../volume/gateway.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { pathsOf } from '../volume/inode_snapshot.js';
+import type { Row } from '../volume/row.js';
+import { isNamedFile } from '../volume/row.js';
+import { readRows } from '../volume/row_pages.js';
 import { isQuarantined } from '../volume/state_paths.js';
-import type { Inode, InodeStat, Volume } from '../volume/volume.js';
+import type { InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
-import { allocatedBytes } from './prealloc.js';
+import { allocatedIn, hidesAllocated } from './prealloc.js';
 
 const UNITS_PER_DEVICE = 500;
 /** At this length, the sample loses the files that no longer belong in it. */
@@ -38,11 +38,11 @@ export const NOTHING_UNRELEASABLE = { gatewayUploadBytes: 0, noCopyBytes: 0, nev
 export type Unreleasable = typeof NOTHING_UNRELEASABLE;
 
 /** @param view null for a file that `inspect` ignores @returns null if nothing keeps it online */
-export async function whyUnreleasable(volume: Volume, file: Inode, view: FileView | null,
-  nowMs: number): Promise<keyof Unreleasable | null> {
+export function whyUnreleasable(row: Row, view: FileView | null, nowMs: number):
+keyof Unreleasable | null {
   if (view === null) {
-    const paths = file.posix.type === 'file' ? await pathsOf(volume, file, 1) : [];
-    return paths.some(isQuarantined) ? 'quarantineBytes' : null;
+    const [path] = isNamedFile(row.posix) ? row.paths : [];
+    return path !== undefined && isQuarantined(path) ? 'quarantineBytes' : null;
   }
   if (view.paths.every(isGatewayScratch)) return 'gatewayUploadBytes';
   if (view.placement.copies.length === 0) return 'noCopyBytes';
@@ -63,14 +63,18 @@ const readSample = async ({ state }: Context): Promise<bigint[]> =>
 async function examine(ctx: Context, inos: readonly bigint[], unitBytes: number):
 Promise<Map<bigint, { reason: keyof Unreleasable; bytes: number }>> {
   const found = new Map<bigint, { reason: keyof Unreleasable; bytes: number }>();
-  const batch = new InodeBatch(ctx);
-  await forEachLimit(inos, batch.parallel, (ino) => batch.use(ino, async (file) => {
-    const reason = await whyUnreleasable(ctx.volume, file, await inspect(ctx, file), ctx.now());
-    if (reason === null) return;
+  for await (const read of readRows(ctx, inos, { ...VIEW_PARTS, extents: hidesAllocated })) {
+    try {
+      const { ino, row } = read;
+      const reason = row && whyUnreleasable(row, inspectRow(ctx, row), ctx.now());
+      if (row === null || reason === null) continue;
 
-    const bytes = await allocatedBytes(file, await file.stat());
-    if (isSampled(ino, bytes, unitBytes)) found.set(ino, { reason, bytes });
-  }).then(() => undefined, ignoreUnlessFatal));
+      const bytes = allocatedIn(row);
+      if (isSampled(ino, bytes, unitBytes)) found.set(ino, { reason, bytes });
+    } catch (e) {
+      ignoreUnlessFatal(e);
+    }
+  }
   return found;
 }
 

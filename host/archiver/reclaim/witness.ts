@@ -2,27 +2,27 @@
  * Asks the catalogue what its live files need (`catalogue/needs.ts`), with what only the volume
  * knows: which containers lack a copy, and which files never get one.
  */
-import { forEachLimit } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { Needs, NeedsOptions } from '../catalogue/needs.js';
 import { lackingTargets } from '../state/ledger.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { walkLedgers } from '../store/ledger_walk.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { readRows } from '../volume/row_pages.js';
 
 async function exemptAmong(ctx: Context, inos: readonly number[]): Promise<Set<number>> {
-  const [batch, exempt] = [new InodeBatch(ctx), new Set<number>()];
-  await forEachLimit(inos, batch.parallel, async (ino) => {
+  const exempt = new Set<number>();
+  for await (const read of readRows(ctx, inos.map(BigInt), VIEW_PARTS)) {
     ctx.stop.check();
     try {
-      const view = await batch.use(BigInt(ino), (file) => inspect(ctx, file));
-      if (view?.placement.copies.length === 0 && view.stat.offlineBlocks === 0) exempt.add(ino);
+      const view = inspectRow(ctx, read.row);
+      const isExempt = view?.placement.copies.length === 0 && view.stat.offlineBlocks === 0;
+      if (isExempt) exempt.add(Number(read.ino));
     } catch (e) {
-      if (isFatal(e)) throw e;
+      ignoreUnlessFatal(e);
     }
-  });
+  }
   return exempt;
 }
 

@@ -15,7 +15,7 @@ import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags, rea
   from '../volume/gateway.js';
 import { InodeSnapshot } from '../volume/inode_snapshot.js';
 import type { Row } from '../volume/row.js';
-import type { Inode } from '../volume/volume.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
 import { ON_FILE } from './xattrs.js';
@@ -26,7 +26,7 @@ const REQUEST = ON_FILE.request.xattr;
 export const NO_ROOM = ON_FILE.noRoom.xattr;
 
 /** A served file has not been used while its `metaSeq` is the one in this xattr. */
-const UNREAD = ON_FILE.unread.xattr;
+export const UNREAD = ON_FILE.unread.xattr;
 /** A commit can come between reading that number and storing it. */
 const MARK_ATTEMPTS = 3;
 
@@ -111,11 +111,18 @@ export async function markUnread(file: Inode, { uid, sinceMs }: Unread): Promise
   }
 }
 
-/** @returns null unless a request has staged the file, and nothing has used it since */
-export async function readUnread(file: Inode): Promise<Unread | null> {
-  const { uid, since, seq } = await getJson(file, UNREAD) ?? {};
+function unreadFrom(mark: Fields | null, { metaSeq }: InodeStat): Unread | null {
+  const { uid, since, seq } = mark ?? {};
   if (typeof uid !== 'number' || typeof since !== 'number') return null;
-  return u64Of(seq, UNREAD) === (await file.stat()).metaSeq ? { uid, sinceMs: since } : null;
+  return u64Of(seq, UNREAD) === metaSeq ? { uid, sinceMs: since } : null;
+}
+
+/** @returns null unless a request has staged the file, and nothing has used it since */
+export const unreadIn = (row: Row): Unread | null => unreadFrom(row.json(UNREAD), row.stat);
+
+export async function readUnread(file: Inode): Promise<Unread | null> {
+  const mark = await getJson(file, UNREAD);
+  return mark && unreadFrom(mark, await file.stat());
 }
 
 export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {

@@ -5,6 +5,7 @@
  * Invariant: a ledger is read after the file's record and references, or was `done` when it was
  * read. A container that is marked dead after that is still protected by those references.
  */
+import assert from 'node:assert/strict';
 import { pathText } from '../../env/os/path_bytes.js';
 import { piecesOf, truncated } from '../../env/pipeline.js';
 import type { Fields } from '../../observe/archive/stored.js';
@@ -186,7 +187,8 @@ export class LedgerCache {
     });
     return (id) => {
       const ledger = ledgers.get(id);
-      if (ledger === undefined) throw errors.get(id) ?? new Error(`ledger ${id} was not loaded`);
+      if (errors.has(id)) throw errors.get(id);
+      assert(ledger !== undefined, 'the ledger was not loaded');
       return ledger;
     };
   }

@@ -27,8 +27,8 @@ export class TargetFiles {
 
   constructor(private readonly ctx: Store, private readonly find?: FindTargetFiles) {}
 
-  async has(ino: bigint): Promise<boolean> {
-    await this.refresh();
+  /** As of the last `refresh`. */
+  includes(ino: bigint): boolean {
     return this.files.some((file) => file.ino === ino);
   }
 

@@ -39,6 +39,8 @@ export interface ReadOptions extends RowParts {
   batchOnly?: boolean;
   /** Runs right after a page is read, which can be long before the caller comes to it. */
   onPage?(page: readonly Read[]): Promise<void>;
+  /** The caller stops after this many items at the latest, so no further one is read ahead. */
+  itemsMax?: number;
 }
 
 export type Item = bigint | { readonly ino: bigint };
@@ -59,6 +61,11 @@ export class Read<T = unknown> {
   /** Only with `batchOnly`. */
   get needsOpen(): boolean {
     return this.result === undefined;
+  }
+
+  /** `row` would throw. */
+  get hasFailed(): boolean {
+    return this.result !== null && !(this.result instanceof Row);
   }
 
   /** Null if the inode does not exist. @throws the error of reading it, which is never fatal */
@@ -196,10 +203,12 @@ AsyncGenerator<Read<T>[], void, undefined> {
     return page;
   };
 
+  let room = o.itemsMax ?? Infinity;
   for await (const some of Array.isArray(items) ? [items.flat() as T[]] : items) {
     for (const item of Array.isArray(some) ? some : [some]) {
-      if (waiting.push(new Read<T>(item)) >= rowsMax) yield await next();
+      if (room-- > 0 && waiting.push(new Read<T>(item)) >= rowsMax) yield await next();
     }
+    if (room <= 0) break;
   }
   while (waiting.length > 0) yield await next();
 }
