@@ -10,6 +10,7 @@
  *   - a user's pins are listed before any is read, so one that replaces another is not added to it
  *   - it requests no stage while the volume may not release, because readers need that space
  */
+import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, hasMoreThan, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
@@ -19,15 +20,20 @@ import { limitsOf, pinnedFiles } from '../quota/user_counts.js';
 import type { Usage } from '../quota/user_usage.js';
 import { LOCK_BEATS, loadUsage, saveUsage, usageUids, withUsageLock } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
-import { PIN_REVOKED, pinName, readPin, writePin } from '../state/file_pins.js';
+import type { FilePin } from '../state/file_pins.js';
+import { PIN_REVOKED, decodePin, isPinName, pinName, readPin } from '../state/file_pins.js';
 import { NO_ROOM, addRequest } from '../state/stage_requests.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
 import { mayRelease } from '../store/trial_volume.js';
-import { STAGE_FAILED, STAGE_REQUESTED, readFlags } from '../volume/gateway.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { XattrEdit } from '../volume/change_all.js';
+import { changeAll } from '../volume/change_all.js';
+import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, decodeFlags } from '../volume/gateway.js';
+import type { Row, RowParts } from '../volume/row.js';
+import { rowOf } from '../volume/row.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
 import type { PinAmount } from './pin_inheritance.js';
 import { Inheritance } from './pin_inheritance.js';
@@ -52,6 +58,28 @@ const directoriesOf = (files: readonly PinnedFile[]): bigint[] =>
 
 const limitText = (uid: number): string =>
   (uid === 0 ? 'release.high' : "a limit in the policy's users section");
+
+const FLAG_PARTS: RowParts = { xattrs: (name) => name === SAM_FLAGS };
+
+/** Whether a pinned file that was offline still lacks its stage request. */
+function needsRequest(row: Row, uid: number): boolean {
+  const flags = decodeFlags(row.xattr(SAM_FLAGS));
+  const hasFailed = (flags & STAGE_FAILED) !== 0n && !row.xattrs.has(NO_ROOM);
+  return (flags & STAGE_REQUESTED) === 0n && !hasFailed && row.xattrs.has(pinName(uid));
+}
+
+/** @param now the pin that the file has now, of the same user */
+type PinJudge = (now: FilePin | null, file: PinnedFile) => XattrEdit | null;
+
+/** Needs no row, because a lease must not protect a pin. It never brings back a removed pin. */
+async function editPin(file: Inode, pinned: PinnedFile, judge: PinJudge): Promise<void> {
+  const now = await despiteLease(() => readPin(file, pinned.pin.uid));
+  const { set = [], remove = [] } = judge(now, pinned) ?? {};
+  for (const { name, value } of set) {
+    await file.setXattr(name, value, isPinName(name) ? 'replace' : undefined);
+  }
+  for (const name of remove) await file.removeXattr(name);
+}
 
 class Review {
   failed = 0;
@@ -184,28 +212,25 @@ class Review {
 
   /** New files can get the room that these have left, so growing back has to count as growth. */
   private noteShrunk(files: readonly PinnedFile[]): Promise<void> {
-    return this.change(files, async (file, { bytes, pin: { since } }) => {
-      const pin = await despiteLease(() => readPin(file, 0));
-      if (pin?.since === since) await writePin(file, { ...pin, bytes }, 'replace');
+    return this.change(files, (now, { bytes, pin: { since } }) => {
+      if (now?.since !== since) return null;
+      const value = encodeJson({ ...now, uid: undefined, bytes });
+      return { set: [{ name: pinName(0), value, create: false }] };
     });
   }
 
   private async revoke(uid: number, files: readonly PinnedFile[]): Promise<void> {
     if (files.length === 0) return;
-    await this.change(files, async (file) => {
-      await despiteLease(() => file.setXattr(PIN_REVOKED, Buffer.from('{}')));
-      await file.removeXattr(pinName(uid));
-    });
+    const set = [{ name: PIN_REVOKED, value: encodeJson({}), create: false }];
+    await this.change(files, () => ({ set, remove: [pinName(uid)] }));
     this.ctx.log.warn(
       `removed ${counted(files.length, 'pin')} of uid ${uid}: over ${limitText(uid)}`);
   }
 
   /** @returns the other files */
   private async removeEnded(files: readonly PinnedFile[]): Promise<PinnedFile[]> {
-    await this.change(files.filter(({ holds }) => !holds), async (file, { pin }) => {
-      const isRenewed = (await despiteLease(() => readPin(file, pin.uid)))?.since !== pin.since;
-      if (!isRenewed) await file.removeXattr(pinName(pin.uid));
-    });
+    await this.change(files.filter(({ holds }) => !holds), (now, { pin }) =>
+      (now?.since === pin.since ? { remove: [pinName(pin.uid)] } : null));
     return files.filter(({ holds }) => holds);
   }
 
@@ -216,23 +241,45 @@ class Review {
     this.canRelease ??= await mayRelease(this.ctx);
     if (!this.canRelease) return;
 
-    await this.change(offline, async (file, { pin }) => {
-      const flags = await readFlags(file);
-      if ((flags & STAGE_REQUESTED) !== 0n ||
-        ((flags & STAGE_FAILED) !== 0n && await file.getXattr(NO_ROOM) === null)) return;
-      if (await readPin(file, pin.uid) !== null) await addRequest(file, pin.uid, this.ctx.now());
-    });
+    const { ctx } = this;
+    for await (const page of rowPages(ctx, offline, { batchOnly: true })) {
+      const due = page.filter((read) =>
+        read.needsOpen || (read.row !== null && needsRequest(read.row, read.item.pin.uid)));
+      await forEachLimit(due, ctx.tuning.fileParallel, ({ ino, item: { pin: { uid } } }) =>
+        this.withFile(ino, async (file) => {
+          if (!needsRequest(await rowOf(ctx.volume, file, FLAG_PARTS), uid)) return;
+          await addRequest(file, uid, ctx.now());
+        }));
+    }
   }
 
-  private async change(files: readonly PinnedFile[],
-    task: (file: Inode, pinned: PinnedFile) => Promise<void>): Promise<void> {
-    const inodes = new InodeBatch(this.ctx);
-    await forEachLimit(files, inodes.parallel, async (pinned) => {
-      this.ctx.stop.check();
-      await inodes.use(pinned.ino, (file) => task(file, pinned)).catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        if (asScoutfsError(e).errno !== 'ESTALE') this.failed++;
+  private async change(files: readonly PinnedFile[], judge: PinJudge): Promise<void> {
+    const { ctx } = this;
+    const single = (pinned: PinnedFile): Promise<void> =>
+      this.withFile(pinned.ino, (file) => editPin(file, pinned, judge));
+
+    for await (const page of rowPages(ctx, files, { batchOnly: true })) {
+      ctx.stop.check();
+      const changes = page.filter((read) => !read.needsOpen).flatMap(({ ino, item, row }) => {
+        const value = row?.xattr(pinName(item.pin.uid)) ?? null;
+        const edit = judge(value && decodePin(item.pin.uid, value), item);
+        return row && edit ? { ino, item, change: { ...edit, ...row.expected } } : [];
       });
+      await changeAll(ctx, changes, {
+        batch: (calls, some) => calls.record(some.map(({ change }) => change)),
+        single: ({ item }) => single(item),
+      });
+
+      const others = page.filter((read) => read.needsOpen);
+      await forEachLimit(others, ctx.tuning.fileParallel, ({ item }) => single(item));
+    }
+  }
+
+  private async withFile(ino: bigint, task: (file: Inode) => Promise<void>): Promise<void> {
+    this.ctx.stop.check();
+    await withOpen(this.ctx.volume, ino, task).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      if (asScoutfsError(e).errno !== 'ESTALE') this.failed++;
     });
   }
 
