@@ -1,9 +1,11 @@
 /** `archive stage` makes room, always ends, and succeeds only if all its files are online. */
+import { Readable } from 'node:stream';
 import t from 'tap';
 import { WHOLE_FILE_HINT_BYTES } from '../../host/archiver/agent/streaming.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { NamedFile } from '../../host/archiver/commands/stage_named.js';
 import { StageJob, stagingAsRoot } from '../../host/archiver/commands/stage_named.js';
+import { countCalls } from './call_counts.js';
 import { ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release } from './scene_steps.js';
 import type { SimVolume } from './sim_volume.js';
@@ -155,3 +157,47 @@ void t.test("a user's reads get room for a file that would otherwise stream", as
     t.strictSame(s.offline('a'), prefix === 'r' ? [] : ['a'], 'and they end without room too');
   }
 });
+
+/** A file as the walk of root's command yields it. */
+async function planned(s: Scene, name: string): Promise<NamedFile> {
+  const { ino, size } = s.mount.find(name);
+  const file = { path: Buffer.from(name), ino, size, nlink: 1, argument: 0 };
+  return { view: await s.with((ctx) => stagingAsRoot(ctx, false).view(file)), ...file };
+}
+
+/** One pass. @returns the reasons of the failures */
+function stagePlanned(s: Scene, files: NamedFile[], volume?: SimVolume): Promise<string[]> {
+  return s.with(async (ctx) => {
+    const reasons: string[] = [];
+    const named = { failed: 0, fail(_: Buffer, why: string) { reasons.push(why); } };
+    await new StageJob(named, stagingAsRoot(ctx, false), Infinity).pass(Readable.from([files]));
+    return reasons;
+  }, volume);
+}
+
+void t.test('a small file that the walk has planned is not read again', async (t) => {
+  const s = await start(['a', 'b'], [], 100);
+  const files = [await planned(s, 'a'), await planned(s, 'b')];
+  const volume = s.mount.volume();
+  const counts = countCalls(volume, files);
+
+  t.strictSame(await stagePlanned(s, files, volume), []);
+  t.strictSame([counts.described, counts.opens, s.offline('a', 'b')], [0, 0, []]);
+  t.strictSame(await s.read('b'), bytesOf('b', 100));
+});
+
+for (const isDeleted of [false, true]) {
+  const fate = isDeleted ? 'is gone' : 'has the earlier version';
+  void t.test(`the container of an outdated plan ${fate}`, async (t) => {
+    const s = await start(['a'], [], 100);
+    const [file, earlier] = [await planned(s, 'a'), s.containers()];
+    await stageAll(s, ['a']);
+    await s.mount.write('a', bytesOf('new', 100));
+    await s.once();
+    await release(s, 'a');
+    for (const key of isDeleted ? earlier : []) s.near.objects.delete(key);
+
+    t.strictSame([await stagePlanned(s, [file]), s.offline('a')], [[], []]);
+    t.strictSame(await s.read('a'), bytesOf('new', 100));
+  });
+}
