@@ -23,7 +23,7 @@ import {
 import { CARRY_ARG, CARRY_BYTES } from '../fs/ioctl/carried.js';
 import { Dirent, IOCTLS } from '../fs/ioctl/table.js';
 import type { ErrnoName } from '../observe/errors.js';
-import { asScoutfsError, errnoError, errnoName } from '../observe/errors.js';
+import { ERRNO, asScoutfsError, errnoError, errnoName } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { timestampOf } from './file.js';
 
@@ -142,6 +142,12 @@ interface Entry {
   keepsCtime: boolean;
 }
 
+interface Reply {
+  /** The number of results. */
+  done: number;
+  results: Buffer;
+}
+
 /** Receives a result, which starts at `at`. */
 type Receive = (entry: Entry, errno: string | null, bytes: Buffer, at: number) => void;
 
@@ -252,12 +258,12 @@ export class Batches {
         return 1;
       }
     }
-    const wantedBytes = name !== 'DESCRIBE_INODES' ? nr * resultBytes
-      : DESCRIPTION_BYTES_MAX + nr * (DESCRIPTION_BYTES + padded(fields.dataBytesMax));
-    const results = Buffer.alloc(Math.min(wantedBytes,
-      this.isCarried ? CARRIED_BYTES - requestsBytes : BATCH_BUFFER_BYTES_MAX));
+
     const sent = entries.slice(0, nr);
-    const done = await this.call(name, encode(sent, requestsBytes), results, fields);
+    const requests = encode(sent, requestsBytes);
+    const { done, results } = name === 'DESCRIBE_INODES'
+      ? await this.callDescribe(requests, nr, fields)
+      : await this.callWith(name, requests, nr * resultBytes, fields);
     if (done < 1 || done > nr) throw errnoError('EIO', `${name}: ${done} results for ${nr} inodes`);
     let at = 0;
     for (const entry of sent.slice(0, done)) {
@@ -266,6 +272,25 @@ export class Batches {
       at += results.readUInt32LE(at + RESULT.BYTES);
     }
     return done;
+  }
+
+  /** A few inodes first try a buffer that fits into CARRY, which is cheaper for the daemon. */
+  private async callDescribe(requests: Buffer, nr: number, fields: Fields): Promise<Reply> {
+    const usualBytes = nr * (DESCRIPTION_BYTES + padded(fields.dataBytesMax));
+    const carriedBytes = CARRIED_BYTES - requests.length;
+    if (this.isCarried || usualBytes <= carriedBytes) {
+      const reply = await this.callWith('DESCRIBE_INODES', requests, carriedBytes, fields);
+      if (this.isCarried || reply.results.readUInt32LE(RESULT.ERRNO) !== ERRNO.E2BIG) return reply;
+    }
+
+    const resultsBytes = Math.min(DESCRIPTION_BYTES_MAX + usualBytes, BATCH_BUFFER_BYTES_MAX);
+    return this.callWith('DESCRIBE_INODES', requests, resultsBytes, fields);
+  }
+
+  private async callWith(name: BatchName, requests: Buffer, resultsBytes: number, fields: Fields):
+  Promise<Reply> {
+    const results = Buffer.alloc(resultsBytes);
+    return { done: await this.call(name, requests, results, fields), results };
   }
 }
 

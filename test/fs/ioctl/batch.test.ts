@@ -3,10 +3,12 @@
  * during those waits, a full or failing device, corruption, limits and malformed buffers.
  * `test/archiver/mounted/batch.test.ts` compares them with the single calls.
  */
+import { setImmediate, setTimeout } from 'node:timers/promises';
 import koffi from 'koffi';
 import t from 'tap';
 import { Batches } from '../../../host/api/batch.js';
 import type { CreateRequest, Expected, InodeDescription } from '../../../host/api/batch.js';
+import { fitsCarry } from '../../../host/api/carried.js';
 import { FS_ZONE, INODE_TYPE } from '../../../host/core/format.js';
 import { EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST, RESULT }
   from '../../../host/fs/batch/format.js';
@@ -90,7 +92,8 @@ t.test('a cycle with waits, commits and short allocations, on both formats', asy
       ...await s.batches.record([{ ...await s.expected(file), set }]),
       ...await s.batches.release([await s.expected(file)]),
     ];
-    t.has(await s.describe(file), { data: null, onlineBlocks: 0n, offlineBlocks: 13n });
+    t.has(await s.describe(file),
+      { data: null, onlineBlocks: 0n, offlineBlocks: 13n, preallocBlocks: 0n });
     statuses.push(...await s.batches.stage([{ ...await s.expected(file), data }]));
     t.strictSame(errnos(statuses), [null, null, null]);
     const d = await s.describe(file);
@@ -195,13 +198,29 @@ t.test('release drops cached pages, and waits for a read in flight', async (t) =
   let released: Promise<unknown> | undefined;
   s.m.device.read = async (offset, buf) => {
     released ??= s.batches.release([request]);
-    await Promise.race([released, new Promise((resolve) => { setTimeout(resolve, 30); })]);
+    await Promise.race([released, setTimeout(30)]);
     await note('read')();
     await read(offset, buf);
   };
   t.ok((await reading.read(0, data.length)).equals(data));
   await released;
   t.strictSame(events, ['read, 1 freed', 'attributes, 2 freed']);
+});
+
+t.test('stage wakes a read that waits for the data', async (t) => {
+  const s = new Site();
+  const file = await s.file('f', value);
+  await new Archive(file).release(0, 1);
+  const request = { ...await s.expected(file), data: value };
+
+  let read: Buffer | null = null;
+  void file.read(0, BLOCK).then((bytes) => { read = bytes; });
+  await setImmediate();
+  t.equal(read, null);
+
+  t.strictSame(errnos(await s.batches.stage([request])), [null]);
+  await setImmediate();
+  t.strictSame(read, value);
 });
 
 t.test('each staged file passes the throttle once, also in concurrent calls', async (t) => {
@@ -216,7 +235,7 @@ t.test('each staged file passes the throttle once, also in concurrent calls', as
   const throttled: bigint[] = [];
   s.m.buffer.throttle = (_lenBytes, ino: number) => {
     throttled.push(BigInt(ino));
-    return new Promise((resolve) => { setImmediate(resolve); });
+    return setImmediate();
   };
   const statuses = await Promise.all(requests.map((request) => s.batches.stage([request])));
   t.strictSame([errnos(statuses.flat()), throttled.sort()],
@@ -264,6 +283,22 @@ t.test('describe ends before an inode whose xattrs do not fit', async (t) => {
     outcomes.push([nr, results.readUInt32LE(RESULT.ERRNO)]);
   }
   t.strictSame(outcomes, [[2, 0], [1, 0], [1, ERRNO.E2BIG]]);
+});
+
+t.test('a few descriptions fit into CARRY, and a large one gets a second call', async (t) => {
+  const s = new Site();
+  const [small, large] = [await s.file('small', value), await s.file('large', value)];
+  const set = [{ name: hidden('a'), value: Buffer.alloc(20_000, 'large') }];
+  await s.batches.record([{ ...await s.expected(large), set }]);
+
+  const carried: boolean[] = [];
+  const batches = new Batches(async (name, requests, results) => {
+    carried.push(fitsCarry(name, [requests, results]));
+    return Number(await s.raw(name, requests, results));
+  });
+  const found = await batches.describe([small, large, small].map((f) => BigInt(f.ino)), {});
+  t.strictSame(found.map(({ inode }) => inode?.xattrs.map((x) => x.value.length)), [[], [20_000], []]);
+  t.strictSame(carried, [true, true, false]);
 });
 
 const ATTRIBUTES = { mode: 0o104640, uid: 7, gid: 8, size: 5000n, atimeNs: -1n, mtimeNs: 2n,
