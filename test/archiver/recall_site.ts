@@ -1,7 +1,7 @@
 /** Released files on a slow target, and hosts whose users wait for them. */
 import type { Peer } from '../../host/env/os/agent_socket.js';
 import { addRequest } from '../../host/archiver/state/stage_requests.js';
-import { withOpen } from '../../host/archiver/volume/inode_batch.js';
+import { withOpen } from '../../host/archiver/volume/row_pages.js';
 import type { WaitingThread } from '../../host/archiver/volume/volume.js';
 import type { QueueListing } from '../../host/observe/archive/queue.js';
 import { makeLog } from '../../host/observe/log.js';

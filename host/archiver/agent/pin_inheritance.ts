@@ -11,20 +11,27 @@
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
-import { pinnedFile, spaceOf } from '../quota/user_counts.js';
+import { USAGE_ROWS, pinnedIn, spaceIn, usageRowOf } from '../quota/user_counts.js';
 import type { Usage } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, pinName, readPin, writePin } from '../state/file_pins.js';
+import { PIN_REVOKED, pinName, pinXattr, readPin, writePin } from '../state/file_pins.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch, withOpen } from '../volume/inode_batch.js';
+import type { XattrEdit } from '../volume/change_all.js';
+import { changeAll, editOpen } from '../volume/change_all.js';
+import type { Row } from '../volume/row.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
 import { isStatePath } from '../volume/state_paths.js';
-import type { DirEntry, Inode } from '../volume/volume.js';
+import type { DirEntry, Inode, PosixStat } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
 /** For each user and review, in units of `tuning.batchFiles`. The next review continues. */
 const BATCHES_MAX = 10;
+
+interface Verdict extends Pick<Row, 'ino' | 'expected'>, Pick<PosixStat, 'type'> {
+  edit: XattrEdit;
+}
 
 export type PinAmount = Pick<Usage, 'files' | 'bytes'>;
 
@@ -63,7 +70,8 @@ export class Inheritance {
       // The user may have renewed or removed the pin.
       pin = await readPin(dir, uid);
       if (pin === null || !await writePin(dir, { ...pin, next: entries.at(-1)?.next }, 'replace')) {
-        await this.each(pinned, (file) => despiteLease(() => file.removeXattr(pinName(uid))));
+        await forEachLimit(pinned, ctx.tuning.fileParallel, (ino) => this.onOpen(ino,
+          (file) => despiteLease(() => file.removeXattr(pinName(uid)))));
         return;
       }
       this.entriesLeft -= entries.length;
@@ -75,26 +83,51 @@ export class Inheritance {
   private async ofEntries(pin: FilePin, entries: readonly DirEntry[]): Promise<bigint[]> {
     const { ctx, uid } = this;
     const pinned: bigint[] = [];
-    await this.each(entries.map(({ ino }) => ino), async (file) => {
-      const isDirectory = file.posix.type === 'directory';
-      if ((!isDirectory && file.posix.type !== 'file') ||
-        ![0, file.posix.uid].includes(uid)) return;
-      const found = await pinnedFile(ctx, file, uid);
-      const old = found?.holds === true ? found.pin : null;
-      if (old !== null && (old.until ?? Infinity) >= (pin.until ?? Infinity)) return;
-      const { bytes } = old ?? await spaceOf(file);
-      if (old === null && !this.charge(file.ino, bytes)) {
-        this.refused.add(file.ino);
-        await file.setXattr(PIN_REVOKED, encodeJson({}), 'create');
-        return;
-      }
-      await file.removeXattr(PIN_REVOKED);
-      const inherited = old === null || old.inherited;
-      await writePin(file, { ...pin, bytes, inherited, next: isDirectory ? 0n : undefined });
-      pinned.push(file.ino);
-      if (isDirectory) this.directories.push(file.ino);
+    const noteEdited = ({ ino, type, edit }: Verdict): void => {
+      if (edit.set?.[0]?.name !== pinName(uid)) return;
+      pinned.push(ino);
+      if (type === 'directory') this.directories.push(ino);
+    };
+    const single = ({ ino }: { ino: bigint }): Promise<void> => this.onOpen(ino, async (file) => {
+      const verdict = this.applies(file.posix) && this.judge(await usageRowOf(file, uid), pin);
+      if (verdict && await editOpen(file, verdict.edit)) noteEdited(verdict);
     });
+
+    for await (const page of rowPages(ctx, entries, USAGE_ROWS)) {
+      ctx.stop.check();
+      const verdicts = page.flatMap((read) => {
+        const row = read.needsOpen ? null : read.row;
+        return row !== null && this.applies(row.posix) ? this.judge(row, pin) ?? [] : [];
+      });
+      await changeAll(ctx, verdicts, { single, onBatched: noteEdited,
+        batch: (calls, some) => calls.record(some.map((v) => ({ ...v.edit, ...v.expected }))) });
+      await forEachLimit(page.filter((read) => read.needsOpen), ctx.tuning.fileParallel, single);
+    }
     return pinned;
+  }
+
+  private applies({ type, uid }: PosixStat): boolean {
+    return (type === 'file' || type === 'directory') && [0, uid].includes(this.uid);
+  }
+
+  /** It can run twice for an inode. @returns null if there is nothing to change */
+  private judge(row: Row, pin: FilePin): Verdict | null {
+    const found = pinnedIn(this.ctx, row, this.uid);
+    const old = found?.holds === true ? found.pin : null;
+    if (old !== null && (old.until ?? Infinity) >= (pin.until ?? Infinity)) return null;
+
+    const { ino, expected, posix: { type } } = row;
+    const [{ bytes }, isRevoked] = [old ?? spaceIn(row), row.xattrs.has(PIN_REVOKED)];
+    if (old === null && !this.charge(ino, bytes)) {
+      this.refused.add(ino);
+      const set = [{ name: PIN_REVOKED, value: encodeJson({}), create: true }];
+      return isRevoked ? null : { ino, type, expected, edit: { set } };
+    }
+
+    const inherited = old === null || old.inherited;
+    const next = type === 'directory' ? 0n : undefined;
+    const set = [{ ...pinXattr({ ...pin, bytes, inherited, next }), create: false }];
+    return { ino, type, expected, edit: { set, remove: isRevoked ? [PIN_REVOKED] : [] } };
   }
 
   private charge(ino: bigint, bytes: number): boolean {
@@ -107,12 +140,9 @@ export class Inheritance {
     return true;
   }
 
-  private async each(inos: bigint[], task: (file: Inode) => Promise<unknown>): Promise<void> {
-    const inodes = new InodeBatch(this.ctx);
-    await forEachLimit(inos, inodes.parallel, (ino) => {
-      this.ctx.stop.check();
-      return this.attempt(inodes.use(ino, task));
-    });
+  private onOpen(ino: bigint, task: (file: Inode) => Promise<unknown>): Promise<void> {
+    this.ctx.stop.check();
+    return this.attempt(withOpen(this.ctx.volume, ino, task));
   }
 
   /** A full metadata device affects all files, so the next review repeats the batch. */

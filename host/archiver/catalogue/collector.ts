@@ -195,8 +195,8 @@ export class Collector {
   async addJournalled(): Promise<void> {
     const { journal = [] } = this.o;
     await this.add(journal.map(({ ino }) => ino));
-    const deleted =
-      journal.filter(({ ino }) => this.vanished.has(ino)).flatMap(({ text }) => decoded(text) ?? []);
+    const deleted = journal.filter(({ ino }) => this.vanished.has(ino))
+      .flatMap(({ text }) => decoded(text) ?? []);
     await this.add(deleted.flatMap(({ links }) => links.map(({ dir }) => dir)));
 
     this.removalsFromBytes = this.part.textBytes;

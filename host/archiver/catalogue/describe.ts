@@ -10,7 +10,6 @@
  */
 import { isQuotaXattr } from '../state/charge_names.js';
 import { isManagerXattr } from '../state/record.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
 import type { Row, RowParts } from '../volume/row.js';
 import { ACLS, rowOf } from '../volume/row.js';
 import { readPosix } from '../volume/row_pages.js';
@@ -125,14 +124,4 @@ Promise<Description | null> {
 export async function unlessDeleted(volume: Volume, ino: bigint, e: unknown): Promise<null> {
   if (await readPosix(volume, ino) === null) return null;
   throw e;
-}
-
-export async function readWhole(volume: Volume, file: Inode): Promise<{ inode: InodeLine } | null> {
-  const inode = lineOf(await rowOf(volume, file, LINE_PARTS));
-  return inode && { inode };
-}
-
-export function describe(batch: InodeBatch, ino: number): Promise<Description | null> {
-  return batch.use(BigInt(ino), (file) => describeOpen(batch.volume, file))
-    .catch((e: unknown) => unlessDeleted(batch.volume, BigInt(ino), e));
 }

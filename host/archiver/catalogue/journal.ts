@@ -17,7 +17,6 @@ import { JOURNAL_FILE, openJournalToWrite } from '../state/journal_file.js';
 import { ON_JOURNAL } from '../state/xattrs.js';
 import { DAY_MS } from '../tuning.js';
 import type { Inode, Volume } from '../volume/volume.js';
-import type { PartLimits } from './collector.js';
 import type { InodeLine } from './line.js';
 import { encodeLine, inoOfLine } from './line.js';
 
@@ -89,8 +88,8 @@ async function readText(file: Inode, { prefix, pages }: BatchName): Promise<stri
 }
 
 /** The oldest batches, as many as one part takes. Also removes what killed writers have left. */
-export async function loadBatches(volume: Volume, limits: PartLimits, nowMs: number):
-Promise<{ batches: Batch[]; more: boolean }> {
+export async function loadBatches(volume: Volume, limits: { inodes: number; textBytes: number },
+  nowMs: number): Promise<{ batches: Batch[]; more: boolean }> {
   const batches: Batch[] = [];
   await using file = await volume.openPath(JOURNAL_FILE);
   if (file === null) return { batches, more: false };

@@ -10,11 +10,12 @@ import { counted } from '../../util/text.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { isBusy } from '../state/busy.js';
 import { STATE } from '../state/keys.js';
-import { withdrawRequest } from '../state/stage_requests.js';
+import { withdrawRequest, withdrawalIn } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import type { UserCall } from '../users/call.js';
 import { MESSAGE_INODES_MAX, inosOf, userError } from '../users/call.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { changeAll } from '../volume/change_all.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
 import { requestedFiles } from './queue.js';
 
 /**
@@ -25,25 +26,36 @@ import { requestedFiles } from './queue.js';
 export async function cancelRequests(ctx: Context, uid: number | null,
   batches: AsyncIterable<readonly bigint[]> | null, stop = ctx.stop): Promise<number> {
   const { random, state, volume } = ctx;
-  const inodes = new InodeBatch(ctx);
   // Not for root: a request of the gateway is searchable only once an agent has seen it.
   const requested = batches === null || (uid ?? 0) === 0 ? null : new InoBitmap();
   if (requested !== null) {
     for await (const ino of requestedFiles(ctx, uid)) requested.add(Number(ino));
   }
+
   let [files, busy] = [0, 0];
+  const single = async ({ ino }: { ino: bigint }): Promise<void> => {
+    try {
+      if (await withOpen(volume, ino, (file) => withdrawRequest(file, uid)) === true) files++;
+    } catch (e) {
+      if (!isBusy(e)) throw e;
+      busy++;
+    }
+  };
+
   try {
     for await (const inos of batches ?? inBatches(requestedFiles(ctx, uid), MESSAGE_INODES_MAX)) {
       stop.check();
       const own = [...new Set(inos)].filter((ino) => requested?.has(Number(ino)) ?? true);
-      await forEachLimit(own, inodes.parallel, async (ino) => {
-        try {
-          if (await inodes.use(ino, (file) => withdrawRequest(file, uid)) === true) files++;
-        } catch (e) {
-          if (!isBusy(e)) throw e;
-          busy++;
-        }
-      });
+      for await (const page of rowPages(ctx, own, { batchOnly: true })) {
+        const changes = page.flatMap((read) =>
+          (read.needsOpen || read.row === null ? [] : withdrawalIn(read.row, uid) ?? []));
+        await changeAll(ctx, changes, {
+          batch: (calls, some) => calls.record(some.map(({ change }) => change)),
+          onBatched: ({ wasPending }) => { if (wasPending) files++; },
+          single,
+        });
+        await forEachLimit(page.filter((read) => read.needsOpen), ctx.tuning.fileParallel, single);
+      }
     }
   } finally {
     if (files > 0) {

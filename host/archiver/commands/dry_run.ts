@@ -2,19 +2,19 @@
  * What a policy would do with the files of a volume. Reads every inode once and changes nothing.
  */
 import { nowMs } from '../../observe/archive/stored.js';
-import { mapAhead } from '../../util/async.js';
 import type { Policy } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
-import { allocatedBytes } from '../reclaim/prealloc.js';
+import { allocatedIn, hidesAllocated } from '../reclaim/prealloc.js';
 import type { Unreleasable } from '../reclaim/unreleasable.js';
 import { NOTHING_UNRELEASABLE, whyUnreleasable } from '../reclaim/unreleasable.js';
 import { START } from '../state/cursor.js';
 import { isFatal } from '../stop.js';
 import type { Effects } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { rowOf } from '../volume/row.js';
+import type { Read } from '../volume/row_pages.js';
+import { readRows } from '../volume/row_pages.js';
 import type { Position, Space, Volume } from '../volume/volume.js';
 
 export interface Amount {
@@ -66,26 +66,26 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const { totalBytes, freeBytes } = result.space;
   const usedBytes = totalBytes - freeBytes;
   const excessBytes = usedBytes >= high * totalBytes ? usedBytes - low * totalBytes : 0;
-  const judge = { volume, place: compileRules(policy) };
-  const batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
-  const views = mapAhead(allInodes(volume), batch.parallel, async ({ ino }) => {
+  const place = compileRules(policy);
+  const judge = (read: Read):
+  { view: FileView | null; reason: keyof Unreleasable | null; bytes: number } | null => {
     try {
-      return await batch.use(ino, async (file) => {
-        const row = await rowOf(volume, file, VIEW_PARTS);
-        const view = inspectRow(judge, row);
-        const reason = whyUnreleasable(row, view, nowMs(clock));
-        if (view === null && reason === null) return null;
-        return { view, reason, bytes: await allocatedBytes(file, view?.stat ?? await file.stat()) };
-      });
+      const { row } = read;
+      const view = inspectRow({ place }, row);
+      const reason = row && whyUnreleasable(row, view, nowMs(clock));
+      return row && (view ?? reason) ? { view, reason, bytes: allocatedIn(row) } : null;
     } catch (e) {
       if (isFatal(e)) throw e;
       result.unreadable++;
       return null;
     }
-  });
+  };
+
+  const parts = { ...VIEW_PARTS, extents: hidesAllocated };
   let inodes = 0;
-  for await (const found of views) {
+  for await (const read of readRows({ volume, tuning: DEFAULT_TUNING }, allInodes(volume), parts)) {
     onProgress(++inodes);
+    const found = judge(read);
     if (found === null) continue;
     const { view, reason, bytes } = found;
     if (reason !== null) result.unreleasable[reason] += bytes;

@@ -3,8 +3,8 @@
  * line, and no decision depends on them.
  */
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
+import { RowLookup, tasksAhead } from '../volume/row_pages.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { NamedFile, StageMethod } from './stage_named.js';
 
@@ -15,9 +15,9 @@ export interface PendingBytes {
 
 /** The online data that has a copy, or that the policy still has to copy. */
 export function pendingOnline(ctx: Context, which: 'copied' | 'uncopied'): PendingBytes {
-  const inodes = new InodeBatch(ctx);
-  return { parallel: inodes.parallel, async of({ ino }) {
-    const view = await inodes.use(ino, (file) => inspect(ctx, file));
+  const rows = new RowLookup(ctx, VIEW_PARTS);
+  return { parallel: tasksAhead(ctx), async of({ ino }) {
+    const view = inspectRow(ctx, await rows.get(ino));
     if (view === null) return 0;
     const { record, placement, stat } = view;
     const counts = which === 'copied' ? record !== null

@@ -30,21 +30,23 @@ import { changedGroups, firstChangeOf, groupStart, readFirstChanges, successorOf
 import { STATE } from '../state/keys.js';
 import { lackingTargets } from '../state/ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import { openTipsOf, readTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { unservedProblems } from '../store/drives.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { watchedAgents } from '../store/heartbeat.js';
-import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
+import { LedgerCache, VIEW_PARTS, inspectRow, protectionOf, readFailure }
+  from '../store/inspect.js';
 import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
 import { filesWithoutData } from '../store/no_data.js';
 import { MINUTE_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { IndexSample, Inode, Position, PosixStat, Space } from '../volume/volume.js';
+import type { Row } from '../volume/row.js';
+import { RowLookup, readPosix, tasksAhead } from '../volume/row_pages.js';
+import type { IndexSample, Position, Space } from '../volume/volume.js';
 import { ROOT_INO, isBefore } from '../volume/volume.js';
 import type { Backlog } from './status_backlog.js';
 import { estimateBacklog, nextChangeMs } from './status_backlog.js';
@@ -381,28 +383,25 @@ export class StatusReader {
   }
 
   /** @returns null unless the inode is a file that needs a copy */
-  private async pendingAt(at: Position, ledgers: LedgerCache, batch = new InodeBatch(this.ctx)):
-  Promise<Pending | null> {
-    let posix: PosixStat | undefined;
+  private async pendingAt(at: Position, ledgers: LedgerCache,
+    rows = new RowLookup(this.ctx, VIEW_PARTS)): Promise<Pending | null> {
     try {
-      return await batch.use(at.ino, (file) => {
-        ({ posix } = file);
-        return this.pendingOf(file, at, ledgers);
-      });
+      return await this.pendingOf(await rows.get(at.ino), at, ledgers);
     } catch (e) {
       if (isFatal(e)) throw e;
       // Nothing shows that a leased file has a copy.
-      if (!isBusy(e) || posix === undefined || posix.size === 0) return null;
+      const posix = isBusy(e) ? await readPosix(this.ctx.volume, at.ino) : null;
+      if (posix === null || posix.size === 0) return null;
       const first = (await this.firstChangesOf(at.ino)).get(at.ino);
       return { at, bytes: posix.size,
         sinceMs: first?.sinceMs ?? Number(posix.ctimeNs / 1_000_000n) };
     }
   }
 
-  private async pendingOf(file: Inode, at: Position, ledgers: LedgerCache):
+  private async pendingOf(row: Row | null, at: Position, ledgers: LedgerCache):
   Promise<Pending | null> {
     const { ctx } = this;
-    const view = await inspect(ctx, file);
+    const view = inspectRow(ctx, row);
     if (view === null || view.stat.size === 0) return null;
     if (view.record === null && view.stat.offlineBlocks > 0) {
       return view.failure === null ? { at, bytes: 0, sinceMs: 0, isUnrecorded: true } : null;
@@ -454,14 +453,14 @@ export class StatusReader {
     for await (const { ino } of volume.recentInodes(committedSeq)) {
       if (inos.add(ino).size >= 2 * readMax) break;
     }
-    const [ledgers, batch] = [new LedgerCache(ctx), new InodeBatch(ctx)];
-    const visits = mapAhead([...inos], batch.parallel, (ino) =>
-      this.pendingAt({ seq: 0n, ino }, ledgers, batch));
+    const [ledgers, rows] = [new LedgerCache(ctx), new RowLookup(ctx, VIEW_PARTS)];
+    const visits = mapAhead([...inos], tasksAhead(ctx), (ino) =>
+      this.pendingAt({ seq: 0n, ino }, ledgers, rows));
     for await (const found of visits) if (found !== null) files.set(found.at.ino, found);
     for (const [, change] of oldest.filter(([ino]) => !files.has(ino)).slice(0, REPLACED_MAX)) {
       const ino = await successorOf(volume, change);
       const found = ino === null ? null
-        : files.get(ino) ?? await this.pendingAt({ seq: 0n, ino }, ledgers, batch);
+        : files.get(ino) ?? await this.pendingAt({ seq: 0n, ino }, ledgers, rows);
       if (found?.version !== '') continue;
       files.set(found.at.ino, { ...found, sinceMs: Math.min(found.sinceMs, change.sinceMs) });
     }
@@ -487,14 +486,13 @@ export class StatusReader {
         await using dir = link && await volume.open(at.ino);
         if (dir === null) continue;
         const sinceMs = Number(dir.posix.ctimeNs / 1_000_000n);
-        for await (const page of filesBelow(ctx, at.ino)) for (const read of page) {
-          const file = await new InodeBatch(ctx).use(read.ino, (open) =>
-            this.pendingOf(open, { ...at, ino: read.ino }, ledgers)).catch((e: unknown) => {
-            if (isFatal(e)) throw e;
-            return null;
-          });
-          if (isOver()) return { ...found, complete: false };
-          if (file !== null) found.files.set(file.at.ino, { ...file, sinceMs });
+        for await (const page of filesBelow(ctx, at.ino)) {
+          for (const read of page) {
+            if (isOver()) return { ...found, complete: false };
+            const file = read.hasFailed ? null : await this
+              .pendingOf(read.row, { ...at, ino: read.ino }, ledgers).catch(ignoreUnlessFatal);
+            if (file) found.files.set(read.ino, { ...file, sinceMs });
+          }
         }
       }
     }
@@ -514,12 +512,12 @@ export class StatusReader {
     const isAhead = (at: Position): boolean => isBefore(cursor[shareOf(at.ino)] ?? START, at);
     for (const [ino, { at }] of pending) if (!isAhead(at)) pending.delete(ino);
     this.walked = later(this.walked, earliest(cursor));
-    const [ledgers, batch] = [new LedgerCache(ctx), new InodeBatch(ctx)];
+    const [ledgers, rows] = [new LedgerCache(ctx), new RowLookup(ctx, VIEW_PARTS)];
     const visit = async (at: Position): Promise<Pending | null> =>
-      (isAhead(at) ? await this.pendingAt(at, ledgers, batch) : null);
+      (isAhead(at) ? await this.pendingAt(at, ledgers, rows) : null);
     const sampleRest = (): Promise<IndexSample> => sampleIndex(volume, this.walked, committedSeq);
     const estimate = async (sample: IndexSample): Promise<Backlog<Pending>> => {
-      const found = await estimateBacklog(sample, isAhead, batch.parallel, visit);
+      const found = await estimateBacklog(sample, isAhead, tasksAhead(ctx), visit);
       const isLarge = found.files.length * found.weight > statusFiles || sample.entries > walkMax;
       if (isLarge && !isThorough) limits.inodes = Math.min(inodesMax, OLDEST_INODES);
       return found;
@@ -527,21 +525,19 @@ export class StatusReader {
     const isLong = await hasMoreThan(volume.inodes(this.walked, committedSeq), OLDEST_INODES);
     const all = isLong && !isThorough ? await sampleRest() : null;
     const early = all !== null && all.entries > statusFiles ? await estimate(all) : null;
-    if (await this.walk(committedSeq, limits, batch.parallel, visit, options)) {
-      return { limits, backlog: null };
-    }
+    if (await this.walk(committedSeq, limits, visit, options)) return { limits, backlog: null };
     const { files, weight } = early ?? await estimate(await sampleRest());
     const unwalked = files.filter(({ at }) => isBefore(this.walked, at));
     return { limits, backlog: { files: unwalked, weight } };
   }
 
   /** @returns whether the walk has reached the end of the index */
-  private async walk(committedSeq: bigint, limits: Limits, parallel: number,
+  private async walk(committedSeq: bigint, limits: Limits,
     visit: (at: Position) => Promise<Pending | null>, { onProgress }: StatusOptions):
   Promise<boolean> {
     const { ctx, pending } = this;
     const visits = mapAhead(ctx.volume.inodes(this.walked, committedSeq),
-      Math.min(parallel, limits.inodes), async (at) => ({ at, found: await visit(at) }));
+      Math.min(tasksAhead(ctx), limits.inodes), async (at) => ({ at, found: await visit(at) }));
     let inodes = 0;
     for await (const { at, found } of visits) {
       if (++inodes > limits.inodes || pending.size >= limits.files) return false;

@@ -2,7 +2,7 @@
  * Pins, unpins and queues one batch of files for a user, or for root.
  *
  * Invariants
- *   - files are named by inode number and judged as open inodes, so no rename or symlink matters
+ *   - files are named by inode number and judged as inodes, so no rename or symlink matters
  *   - an inode that is forbidden gives the same result as one that does not exist
  *   - a batch of pins that exceeds a limit changes no file
  */
@@ -14,21 +14,30 @@ import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { agentWithoutPins } from '../agent/pin_pass.js';
 import { usersOf } from '../policy/users.js';
 import type { UserLimits } from '../quota/user_counts.js';
-import { countUsage, hasRequest, limitsOf, pinnedFile, spaceOf } from '../quota/user_counts.js';
+import { USAGE_ROWS, countUsage, hasRequest, limitsOf, pinnedIn, spaceIn, usageRowOf }
+  from '../quota/user_counts.js';
 import type { Usage } from '../quota/user_usage.js';
 import { NO_USAGE, loadUsage, saveUsage, sumOf, usageUids, withUsageLock }
   from '../quota/user_usage.js';
 import { BUSY_TEXT, despiteLease, isBusy } from '../state/busy.js';
-import { PIN_REVOKED, endOfEntries, readPin, readPins, removePins, unexpired, writePin }
-  from '../state/file_pins.js';
-import { addRequest } from '../state/stage_requests.js';
+import type { FilePin } from '../state/file_pins.js';
+import {
+  PIN_REVOKED, endOfEntries, isPinName, pinName, pinXattr, pinsIn, pinsToRemove, readPin, unexpired,
+  writePin,
+} from '../state/file_pins.js';
+import { addRequest, firstRequestIn, isRequestXattr } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { userError } from '../users/call.js';
+import type { Subject } from '../users/permissions.js';
 import { LivePermissions } from '../users/permissions.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode, InodeStat } from '../volume/volume.js';
+import type { XattrEdit } from '../volume/change_all.js';
+import { changeAll, editOpen } from '../volume/change_all.js';
+import { Row, rowOf } from '../volume/row.js';
+import type { ReadOptions } from '../volume/row_pages.js';
+import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 
 export const NOT_OWNED = 'you do not own it, or it was deleted';
@@ -62,10 +71,28 @@ export interface PinOptions {
   planned?: Usage | undefined;
 }
 
+/** Who may apply a step to an inode. */
+interface Access {
+  allows(file: Subject): boolean | Promise<boolean>;
+  denied: string;
+}
+
+interface Verdict {
+  result: FileResult;
+  edit?: XattrEdit;
+}
+
+interface Step {
+  options?: ReadOptions;
+  /** For the row of a batch call. @returns null if the inode has to be opened */
+  judge(row: Row): Verdict | null;
+  single(file: Inode): Promise<FileResult>;
+}
+
 const offlineBytesOf = ({ size, offlineBlocks }: InodeStat): number =>
   Math.min(size, offlineBlocks * BLOCK_BYTES);
 
-const isDirectory = ({ posix }: Inode): boolean => posix.type === 'directory';
+const isDirectory = ({ posix }: Subject): boolean => posix.type === 'directory';
 
 function whyOverLimit(used: Usage, need: Usage, limits: Usage): string | null {
   const exceeds = (key: keyof Usage): boolean =>
@@ -85,6 +112,7 @@ function whyOverLimit(used: Usage, need: Usage, limits: Usage): string | null {
 export class UserFiles {
   private readonly uid: number;
   private readonly results = new Map<bigint, FileResult>();
+  private readonly ifOwned: Access = { allows: (file) => this.owns(file), denied: NOT_OWNED };
 
   constructor(private readonly ctx: Context, private readonly peer: Peer,
     private readonly stop: Stop, private readonly inos: readonly bigint[]) {
@@ -102,39 +130,34 @@ export class UserFiles {
     const { ctx, uid } = this;
     const [until, limits] = [await this.pinUntil(forMs), await limitsOf(ctx, uid)];
     const permissions = new LivePermissions(ctx.volume, this.peer);
-    const mayPin = async (file: Inode): Promise<boolean> => this.owns(file) ||
-      (isDirectory(file) && await permissions.mayCreateIn(file));
+    const mayPin = { denied: NOT_OWNED, allows: async (file: Subject) => this.owns(file) ||
+      (isDirectory(file) && await permissions.mayCreateIn(file)) };
     return withUsageLock(ctx, uid, this.stop, async () => {
       const needs = new Map<bigint, Usage & { firstBytes: number }>();
-      await this.each(this.inos, mayPin, NOT_OWNED, async (file) => {
-        const [{ bytes, isOffline }, old] = [await spaceOf(file), await pinnedFile(ctx, file, uid)];
-        const requests = Number(isOffline && !await hasRequest(file, uid));
-        needs.set(file.ino, old?.holds === true
+      const count = (row: Row): Verdict => {
+        const [{ bytes, isOffline }, old] = [spaceIn(row), pinnedIn(ctx, row, uid)];
+        const requests = Number(isOffline && !hasRequest(row, uid));
+        needs.set(row.ino, old?.holds === true
           ? { files: 0, bytes: 0, requests, firstBytes: uid === 0 ? bytes : old.pin.bytes }
           : { files: 1, bytes, requests, firstBytes: bytes });
-        return {};
-      });
+        return { result: {} };
+      };
+      await this.each(this.inos, mayPin, { options: USAGE_ROWS, judge: count,
+        single: async (file) => count(await usageRowOf(file, uid)).result });
+
       const need = [...needs.values()].reduce<Usage>(sumOf, planned ?? NO_USAGE);
       const { used, refusal } = await this.reserve(need, limits, planned !== undefined);
       if (refusal !== null) return { results: [], refusal };
       if (planned !== undefined) return { results: [], planned: need };
-      await this.committing(sumOf(used, need), () => this.each(needs.keys(), mayPin, NOT_OWNED,
-        async (file) => {
-          const [since, bytes] = [ctx.now(), needs.get(file.ino)?.firstBytes ?? 0];
-          const next = isDirectory(file) ? await this.firstNewEntry(file) : undefined;
-          await despiteLease(() => file.removeXattr(PIN_REVOKED));
-          await writePin(file, { uid, since, until, bytes, next });
-          if (isDirectory(file)) return {};
-          // After the pin, because a release may have been running.
-          const stat = await file.stat().catch((e: unknown) => {
-            // The keeper stages a leased file later.
-            if (!isBusy(e)) throw e;
-            return null;
-          });
-          const offlineBytes = stat === null ? 0 : offlineBytesOf(stat);
-          if (offlineBytes > 0) await addRequest(file, uid, since);
-          return { bytes: file.posix.size, offlineBytes };
-        }));
+
+      const pinOf = ({ ino }: Subject): FilePin =>
+        ({ uid, since: ctx.now(), until, bytes: needs.get(ino)?.firstBytes ?? 0 });
+      await this.committing(sumOf(used, need), async () => {
+        await this.writePins(needs.keys(), mayPin, pinOf);
+        // After the pins, because a release may have been running.
+        const files = [...needs.keys()].filter((ino) => this.results.get(ino)?.bytes !== undefined);
+        await this.addRequests(files, mayPin, 'pin');
+      });
       return { ...this.reply, until };
     });
   }
@@ -143,21 +166,34 @@ export class UserFiles {
   async unpin(): Promise<BatchReply> {
     const { ctx, uid } = this;
     const files = new Set<bigint>();
-    const mayUnpin = async (file: Inode): Promise<boolean> => this.owns(file) ||
-      (isDirectory(file) && (uid === 0 || await readPin(file, uid) !== null));
-    // Directories come first, or the keeper could pin their new files again.
-    await this.each(this.inos, mayUnpin, NOT_OWNED, async (file) => {
-      if (isDirectory(file)) await removePins(file, uid);
-      else files.add(file.ino);
+    const hasPin = async (dir: Subject): Promise<boolean> =>
+      (dir instanceof Row ? dir.xattr(pinName(uid)) : await readPin(dir, uid)) !== null;
+    const allows = async (file: Subject): Promise<boolean> =>
+      this.owns(file) || (isDirectory(file) && (uid === 0 || await hasPin(file)));
+
+    const judge = (row: Row): Verdict => {
+      const remove = pinsToRemove(row.names('hidden'), uid);
+      const [first] = isDirectory(row) ? [] : unexpired(pinsIn(row), ctx.now());
+      const result = first === undefined ? {} : first.uid === 0 && uid !== 0
+        ? { reason: "only root can remove root's pin" } : { bytes: row.posix.size };
+      return { result, ...remove.length > 0 && { edit: { remove } } };
+    };
+    const single = async (file: Inode): Promise<FileResult> => {
+      const { result, edit = {} } = judge(await rowOf(null, file, { xattrs: isPinName }));
+      await editOpen(file, edit);
+      return result;
+    };
+    const postpone = ({ ino }: Subject): FileResult => {
+      files.add(ino);
       return {};
+    };
+
+    // Directories come first, or the keeper could pin their new files again.
+    await this.each(this.inos, { allows, denied: NOT_OWNED }, {
+      judge: (row) => (isDirectory(row) ? judge(row) : { result: postpone(row) }),
+      single: async (file) => (isDirectory(file) ? await single(file) : postpone(file)),
     });
-    await this.eachOwned(async (file) => {
-      const pins = await readPins(file, await file.hiddenXattrNames());
-      await removePins(file, uid);
-      const [first] = unexpired(pins, ctx.now());
-      if (first?.uid === 0 && uid !== 0) return { reason: "only root can remove root's pin" };
-      return first === undefined ? {} : { bytes: file.posix.size };
-    }, files);
+    await this.each(files, this.ifOwned, { judge, single });
     await ctx.volume.sync();
     return this.reply;
   }
@@ -166,15 +202,18 @@ export class UserFiles {
   async requestStage(): Promise<BatchReply> {
     const { ctx, uid } = this;
     const permissions = new LivePermissions(ctx.volume, this.peer);
-    const mayRead = async (file: Inode): Promise<boolean> =>
-      this.owns(file) || (file.posix.type === 'file' && await permissions.mayRead(file));
+    const mayRead = { denied: NOT_READABLE, allows: async (file: Subject) =>
+      this.owns(file) || (file.posix.type === 'file' && await permissions.mayRead(file)) };
     const wanted = new Set<bigint>();
-    await this.each(this.inos, mayRead, NOT_READABLE, async (file) => {
-      const bytes = offlineBytesOf(await file.stat());
-      if (bytes > 0 && await hasRequest(file, uid)) return { bytes };
-      if (bytes > 0) wanted.add(file.ino);
-      return {};
-    });
+    const judge = (row: Row): Verdict => {
+      const bytes = offlineBytesOf(row.stat);
+      if (bytes > 0 && hasRequest(row, uid)) return { result: { bytes } };
+      if (bytes > 0) wanted.add(row.ino);
+      return { result: {} };
+    };
+    await this.each(this.inos, mayRead, { judge,
+      single: async (file) => judge(await rowOf(null, file, { xattrs: isRequestXattr })).result });
+
     if (wanted.size === 0) return this.reply;
     const [need, limits] = [{ ...NO_USAGE, requests: wanted.size }, await limitsOf(ctx, uid)];
     return withUsageLock(ctx, uid, this.stop, async () => {
@@ -182,26 +221,28 @@ export class UserFiles {
       const inos = [...wanted].slice(0, Math.max(0, limits.requests - used.requests));
       const usage = { ...used, requests: used.requests + inos.length };
       await saveUsage(ctx, uid, usage);
-      await this.committing(usage, () => this.each(inos, mayRead, NOT_READABLE, async (file) => {
-        const bytes = offlineBytesOf(await file.stat());
-        await addRequest(file, uid, ctx.now());
-        return { bytes };
-      }));
+      await this.committing(usage, () => this.addRequests(inos, mayRead, 'stage'));
       return { ...this.reply, ...refusal !== null && { refusal } };
     });
   }
 
-  /** Sets the result of each file. The task must be safe to repeat (`InodeBatch`). */
-  eachOwned(task: (file: Inode) => Promise<FileResult>, inos: Iterable<bigint> = this.inos):
-  Promise<void> {
-    return this.each(inos, (file) => this.owns(file), NOT_OWNED, task);
+  /** The other files get their result. */
+  async owned(inos: readonly bigint[]): Promise<bigint[]> {
+    const owned: bigint[] = [];
+    const note = ({ ino }: Subject): FileResult => {
+      owned.push(ino);
+      return {};
+    };
+    await this.each(inos, this.ifOwned,
+      { judge: (row) => ({ result: note(row) }), single: (file) => Promise.resolve(note(file)) });
+    return owned;
   }
 
   setResult(ino: bigint, result: FileResult): void {
     this.results.set(ino, result);
   }
 
-  private owns({ posix }: Inode): boolean {
+  private owns({ posix }: Subject): boolean {
     return posix.type === 'file' && [0, posix.uid].includes(this.uid);
   }
 
@@ -211,23 +252,96 @@ export class UserFiles {
     return old?.next ?? await endOfEntries(dir, () => { this.stop.check(); });
   }
 
-  private async each(inos: Iterable<bigint>, allows: (file: Inode) => boolean | Promise<boolean>,
-    denied: string, task: (file: Inode) => Promise<FileResult>): Promise<void> {
-    const inodes = new InodeBatch(this.ctx);
-    await forEachLimit([...new Set(inos)], inodes.parallel, async (ino) => {
-      this.stop.check();
-      let isAllowed = false;
-      const result = await inodes.use(ino, async (file) => {
-        isAllowed = file.posix.nlink > 0 && await allows(file);
-        return isAllowed ? task(file) : null;
-      }).catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        const { errno, message } = asScoutfsError(e);
-        const reason = isBusy(e) ? BUSY_TEXT : this.uid === 0 ? message : strerrorNr(errno);
-        return isAllowed || this.uid === 0 ? { reason } : null;
-      });
-      this.results.set(ino, result ?? { reason: denied });
+  /** Only the result of a regular file has `bytes`. */
+  private writePins(inos: Iterable<bigint>, access: Access, pinOf: (file: Subject) => FilePin):
+  Promise<void> {
+    return this.each(inos, access, {
+      judge: (row) => (isDirectory(row) ? null : { result: { bytes: row.posix.size },
+        edit: { set: [{ ...pinXattr(pinOf(row)), create: false }],
+          remove: row.xattrs.has(PIN_REVOKED) ? [PIN_REVOKED] : [] } }),
+      single: async (file) => {
+        const next = isDirectory(file) ? await this.firstNewEntry(file) : undefined;
+        await despiteLease(() => file.removeXattr(PIN_REVOKED));
+        await writePin(file, { ...pinOf(file), next });
+        return isDirectory(file) ? {} : { bytes: file.posix.size };
+      },
     });
+  }
+
+  /** A pin requests only the files that are offline. */
+  private addRequests(inos: Iterable<bigint>, access: Access, command: 'pin' | 'stage'):
+  Promise<void> {
+    const { ctx, uid } = this;
+    const resultOf = ({ posix }: Subject, offlineBytes: number): FileResult =>
+      (command === 'pin' ? { bytes: posix.size, offlineBytes } : { bytes: offlineBytes });
+    return this.each(inos, access, {
+      judge(row) {
+        const result = resultOf(row, offlineBytesOf(row.stat));
+        if (result.offlineBytes === 0) return { result };
+        const edit = firstRequestIn(row, uid, ctx.now());
+        return edit && { result, edit };
+      },
+      async single(file) {
+        const result = resultOf(file, await file.stat().then(offlineBytesOf, (e: unknown) => {
+          // The keeper stages a pinned file after its lease.
+          if (command !== 'pin' || !isBusy(e)) throw e;
+          return 0;
+        }));
+        if (result.offlineBytes !== 0) await addRequest(file, uid, ctx.now());
+        return result;
+      },
+    });
+  }
+
+  /** Sets the result of each inode. */
+  private async each(inos: Iterable<bigint>, access: Access, step: Step): Promise<void> {
+    const { ctx, results } = this;
+    const judge = async (row: Row): Promise<Verdict | null> =>
+      (await access.allows(row) ? step.judge(row) : { result: { reason: access.denied } });
+    const single = ({ ino }: { ino: bigint }): Promise<void> => this.single(ino, access, step);
+
+    const options = { ...step.options, batchOnly: true };
+    for await (const page of rowPages(ctx, new Set(inos), options)) {
+      this.stop.check();
+      const changes: { ino: bigint; change: XattrChange; result: FileResult }[] = [];
+      const others: { ino: bigint }[] = [];
+      for (const read of page) {
+        // The single calls report an error.
+        const row = read.needsOpen ? null : read.row;
+        const verdict = row && await judge(row).catch(ignoreUnlessFatal);
+        if (!row || !verdict) {
+          others.push(read);
+          continue;
+        }
+
+        const { result, edit } = verdict;
+        if (edit === undefined) results.set(row.ino, result);
+        else changes.push({ ino: row.ino, result, change: { ...edit, ...row.expected } });
+      }
+
+      await changeAll(ctx, changes, {
+        batch: (calls, some) => calls.record(some.map(({ change }) => change)),
+        onBatched: ({ ino, result }) => { results.set(ino, result); },
+        single,
+      });
+      await forEachLimit(others, ctx.tuning.fileParallel, single);
+    }
+  }
+
+  /** The access is checked first, because reading an open inode breaks its lease. */
+  private async single(ino: bigint, access: Access, step: Step): Promise<void> {
+    this.stop.check();
+    let isAllowed = false;
+    const result = await withOpen(this.ctx.volume, ino, async (file) => {
+      isAllowed = file.posix.nlink > 0 && await access.allows(file);
+      return isAllowed ? step.single(file) : null;
+    }).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      const { errno, message } = asScoutfsError(e);
+      const reason = isBusy(e) ? BUSY_TEXT : this.uid === 0 ? message : strerrorNr(errno);
+      return isAllowed || this.uid === 0 ? { reason } : null;
+    });
+    this.results.set(ino, result ?? { reason: access.denied });
   }
 
   /** @throws unless all agents and the policy would honour such a pin */

@@ -48,11 +48,7 @@ export class UserReleases {
     // Root's command releases the other files itself.
     const chosen =
       request['onlyStaged'] === true ? inos.filter((ino) => stager.lines.isFollowed(ino)) : inos;
-    const owned = new Map<bigint, { ino: bigint }>();
-    await files.eachOwned(({ ino }) => {
-      owned.set(ino, { ino });
-      return Promise.resolve({});
-    }, chosen);
+    const owned = new Map((await files.owned(chosen)).map((ino) => [ino, { ino }]));
     if (owned.size === 0) return files.reply;
 
     const step = w.releaseStep(stop, async () => {

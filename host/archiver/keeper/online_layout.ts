@@ -8,8 +8,8 @@
  * Invariant: a gap overlaps the data of every member that the object lacks, including the members
  * of deleted files, whose offsets are unknown. Otherwise the copy would claim to have them.
  */
-import { mapAhead } from '../../util/async.js';
-import { memberOf } from '../copy/copy.js';
+import { errnoError } from '../../observe/errors.js';
+import { memberIn } from '../copy/copy.js';
 import type { Member as Header } from '../format/container.js';
 import type { Gap } from '../format/container_repack.js';
 import { GAPS_MAX } from '../format/container_repack.js';
@@ -19,10 +19,10 @@ import type { Ledger } from '../state/ledger.js';
 import type { Member } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
+import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { isOnline } from '../store/thaw_ahead.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import type { Read } from '../volume/row_pages.js';
+import { mapRows, withOpen } from '../volume/row_pages.js';
 import { distinct } from './allotment.js';
 
 const HEADER_BYTES_MIN = 3 * BLOCK;
@@ -31,6 +31,7 @@ const MEMBER_BYTES_MIN = HEADER_BYTES_MIN + BLOCK;
 const TRAILER_BYTES_MIN = MEMBER_BYTES_MIN + 2 * BLOCK;
 /** Bounds memory. The remaining members go into another object. */
 const HEADERS_BYTES_MAX = 64 << 20;
+const PARTS = { ...VIEW_PARTS, visible: true, xattrs: () => true };
 
 export interface Entry extends Pick<Member, 'ino' | 'segment'> {
   header: Header;
@@ -45,12 +46,18 @@ export interface Layout {
 
 const endOf = (s: Segment | undefined): number => (s === undefined ? 0 : s.at + padded(s.length));
 
-async function entryOf(ctx: Context, file: Inode, { ino, segment }: Member): Promise<Entry | null> {
-  const view = await isOnline(file, segment) ? await inspect(ctx, file) : null;
+async function entryOf(ctx: Context, { row, item: { ino, segment } }: Read<Member>):
+Promise<Entry | null> {
+  if (row === null) return null;
+  const isReadable = row.stat.offlineBlocks === 0 || (row.stat.onlineBlocks > 0 &&
+    await withOpen(ctx.volume, ino, (file) => isOnline(file, segment)) === true);
+  const view = isReadable ? inspectRow(ctx, row) : null;
   if (view?.record?.segments.some((s) => s.container === segment.container) !== true) return null;
+  if (row.hasUnlistedXattrs) throw errnoError('E2BIG', `cannot list the xattrs of inode ${ino}`);
+
   const { record, paths } = view;
   const isWholeFile = segment.length === record.size;
-  const header = await memberOf(file, { ...segment,
+  const header = memberIn(row, { ...segment,
     file: { ...record, ino, path: paths[0] as Buffer },
     ...!isWholeFile && { stored: totalLength(record.segments) } });
   return { ino, segment, header };
@@ -76,10 +83,8 @@ export async function onlineLayout(ctx: Context, { copies }: Ledger, referenced:
   const knowsAll = copies.some(({ members }) => members === known.length);
   const rooms = new Map(known.map(({ at }, i) => [at, at - endOf(known[i - 1])]));
   const layout: Layout = { entries: [], gaps: [], lacksXattrs: false };
-  const batch = new InodeBatch(ctx);
   let [end, headerBytes] = [0, 0];
-  for await (const entry of mapAhead(wanted, batch.parallel, (member) =>
-    batch.use(member.ino, (file) => entryOf(ctx, file, member)))) {
+  for await (const entry of mapRows(ctx, wanted, PARTS, (read) => entryOf(ctx, read))) {
     if (entry === null) continue;
     const { at } = entry.segment;
     const room = rooms.get(at) ?? 0;

@@ -1,18 +1,19 @@
 /**
  * Counts a user's pins and stage requests from the files, and derives that user's limits.
  */
-import { mapAhead } from '../../util/async.js';
 import type { Capacity } from '../policy/users.js';
 import { usersOf } from '../policy/users.js';
 import { despiteLease, isBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { pinName, readPin, unexpired } from '../state/file_pins.js';
-import { isRequested, requestName } from '../state/stage_requests.js';
+import { PIN_REVOKED, decodePin, pinName, unexpired } from '../state/file_pins.js';
+import { isRequestedIn, requestName } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import { unwrittenBytes } from '../volume/unwritten.js';
+import { SAM_FLAGS } from '../volume/gateway.js';
+import { NO_STAT, Row } from '../volume/row.js';
+import { mapRows, withOpen } from '../volume/row_pages.js';
+import { hidesUnwritten, unwrittenIn } from '../volume/unwritten.js';
 import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Usage } from './user_usage.js';
@@ -47,44 +48,59 @@ export interface PinnedFile {
   isUserWritable: boolean;
 }
 
-export async function spaceOf(file: Inode): Promise<Pick<PinnedFile, 'bytes' | 'isOffline'>> {
-  if (file.posix.type === 'directory') return { bytes: 0, isOffline: false };
-  const stat = await file.stat().catch((e: unknown) => {
-    // A lease must not hide a file from the count.
+/** Reads the rows for the functions below. `usageRowOf` fills those that have `needsOpen`. */
+export const USAGE_ROWS = { batchOnly: true, extents: hidesUnwritten };
+
+/** Unlike `rowOf`, it works under a lease, which must not hide a file from the count. */
+export async function usageRowOf(file: Inode, uid: number): Promise<Row> {
+  const { ino, posix } = file;
+  const xattrs: Row['xattrs'] = new Map();
+  for (const name of [pinName(uid), PIN_REVOKED, SAM_FLAGS, requestName(uid)]) {
+    const value = await despiteLease(() => file.getXattr(name));
+    if (value !== null) xattrs.set(name, { value, hidden: true });
+  }
+
+  const stat = posix.type !== 'file' ? null : await file.stat().catch((e: unknown) => {
     if (!isBusy(e)) throw e;
     return null;
   });
-  if (stat === null) return { bytes: file.posix.size, isOffline: false };
+  const estimate = { ...NO_STAT, onlineBlocks: posix.size / BLOCK_BYTES };
+  const row = new Row(ino, false, { posix, xattrs, stat: stat ?? estimate });
+  if (stat !== null) row.extents = await file.extents();
+  return row;
+}
+
+export function spaceIn(row: Row): Pick<PinnedFile, 'bytes' | 'isOffline'> {
+  if (row.posix.type === 'directory') return { bytes: 0, isOffline: false };
 
   // A pin keeps every allocated block, also those that a quota does not charge.
-  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+  const [{ stat }, { inside, pastEof }] = [row, unwrittenIn(row)];
   const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
   return { bytes: dataBytes + inside + pastEof, isOffline: stat.offlineBlocks > 0 };
 }
 
 /** @returns null if the file or directory has no pin of this user */
-export async function pinnedFile(ctx: Context, file: Inode, uid: number):
-Promise<PinnedFile | null> {
-  const { ino, posix } = file;
-  const pin = await despiteLease(() => readPin(file, uid));
-  if (pin === null) return null;
+export function pinnedIn(ctx: Context, row: Row, uid: number): PinnedFile | null {
+  const [{ ino, posix }, value] = [row, row.xattr(pinName(uid))];
+  if (value === null) return null;
+
+  const pin = decodePin(uid, value);
   const longestMs = usersOf(ctx.policy)?.pinMs ?? Infinity;
   const applies = uid === posix.uid || posix.type === 'directory';
-  return { ino, pin, ...await spaceOf(file),
+  return { ino, pin, ...spaceIn(row),
     isUserWritable: posix.uid !== 0 || (posix.mode & 0o022) !== 0,
     holds: posix.nlink > 0 && unexpired([pin], ctx.now()).length > 0 &&
       (uid === 0 || (applies && ctx.now() - pin.since < longestMs)) };
 }
 
 /** Leaves out the inodes that cannot be read, which the copy cursor reports. */
-async function* visit<T>(ctx: Context, stop: Stop, inos: AsyncIterable<bigint> | bigint[],
-  task: (file: Inode) => Promise<T | null>): AsyncGenerator<T> {
-  const inodes = new InodeBatch(ctx);
-  const results = mapAhead(inos, inodes.parallel, (ino) =>
-    inodes.use(ino, task).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    }));
+async function* visit<T>(ctx: Context, uid: number, stop: Stop,
+  inos: AsyncIterable<bigint> | bigint[], judge: (row: Row) => T | null): AsyncGenerator<T> {
+  const results = mapRows(ctx, inos, USAGE_ROWS, async (read) => {
+    const row = !read.needsOpen ? read.row : await withOpen(ctx.volume, read.ino,
+      (file) => usageRowOf(file, uid)).catch(ignoreUnlessFatal);
+    return row ? judge(row) : null;
+  });
   for await (const result of results) {
     stop.check();
     if (result !== null) yield result;
@@ -94,12 +110,11 @@ async function* visit<T>(ctx: Context, stop: Stop, inos: AsyncIterable<bigint> |
 export function pinnedFiles(ctx: Context, uid: number, stop: Stop,
   inos: AsyncIterable<bigint> | bigint[] = ctx.volume.search(pinName(uid))):
 AsyncIterable<PinnedFile> {
-  return visit(ctx, stop, inos, (file) => pinnedFile(ctx, file, uid));
+  return visit(ctx, uid, stop, inos, (row) => pinnedIn(ctx, row, uid));
 }
 
-export async function hasRequest(file: Inode, uid: number): Promise<boolean> {
-  return await despiteLease(() => isRequested(file)) &&
-    await file.getXattr(requestName(uid)) !== null;
+export function hasRequest(row: Row, uid: number): boolean {
+  return isRequestedIn(row) && row.xattrs.has(requestName(uid));
 }
 
 /** Root's requests have no limit, and are not counted. */
@@ -111,7 +126,7 @@ export async function countUsage(ctx: Context, uid: number, stop: Stop): Promise
     usage.bytes += bytes;
   }
   const inos = uid === 0 ? [] : ctx.volume.search(requestName(uid));
-  for await (const isPending of visit(ctx, stop, inos, (file) => hasRequest(file, uid))) {
+  for await (const isPending of visit(ctx, uid, stop, inos, (row) => hasRequest(row, uid))) {
     if (isPending) usage.requests++;
   }
   return usage;

@@ -62,18 +62,19 @@ export async function endOfEntries(dir: Inode, onEntry?: () => void): Promise<bi
   return next;
 }
 
-export function writePin(file: Inode, { uid, ...value }: FilePin, only?: 'replace'):
-Promise<boolean> {
-  return file.setXattr(pinName(uid), encodeJson(value), only);
+export function pinXattr({ uid, ...value }: FilePin): { name: string; value: Uint8Array } {
+  return { name: pinName(uid), value: encodeJson(value) };
 }
 
-/** @param uid 0 removes the pins of all users */
-export async function removePins(file: Inode, uid: number): Promise<void> {
-  for (const name of await file.hiddenXattrNames()) {
-    if (name === PIN_REVOKED || (uid === 0 ? isPinName(name) : name === pinName(uid))) {
-      await file.removeXattr(name);
-    }
-  }
+export function writePin(file: Inode, pin: FilePin, only?: 'replace'): Promise<boolean> {
+  const { name, value } = pinXattr(pin);
+  return file.setXattr(name, value, only);
+}
+
+/** The xattrs that an unpin removes. @param uid 0 removes the pins of all users */
+export function pinsToRemove(names: readonly string[], uid: number): string[] {
+  return names.filter((name) =>
+    name === PIN_REVOKED || (uid === 0 ? isPinName(name) : name === pinName(uid)));
 }
 
 /** The users whose pins hold on a file. */

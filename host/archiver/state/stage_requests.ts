@@ -13,9 +13,8 @@ import { decodeJson, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags, readFlags }
   from '../volume/gateway.js';
-import { InodeSnapshot } from '../volume/inode_snapshot.js';
 import type { Row } from '../volume/row.js';
-import type { Inode, InodeStat } from '../volume/volume.js';
+import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
 import { ON_FILE } from './xattrs.js';
@@ -141,11 +140,35 @@ export async function addRequest(file: Inode, uid: number, since: number): Promi
   await file.setXattr(QUEUED, value, 'create');
 }
 
+/** `addRequest` as one change. @returns null unless the file has no trace of another request */
+export function firstRequestIn(row: Row, uid: number, since: number):
+Pick<XattrChange, 'set'> | null {
+  if (isRequestedIn(row) || uidsIn(row.names('hidden')).length > 0) return null;
+
+  const value = encodeJson({ since });
+  return { set: [{ name: requestName(uid), value, create: true },
+    flagsXattr(row, STAGE_REQUESTED, STAGE_FAILED),
+    ...row.xattrs.has(QUEUED) ? [] : [{ name: QUEUED, value, create: true }]] };
+}
+
+function flagsXattr(row: Row, set: bigint, clear: bigint):
+{ name: string; value: Buffer; create: boolean } {
+  const flags = (decodeFlags(row.xattr(SAM_FLAGS)) | set) & ~clear;
+  return { name: SAM_FLAGS, value: Buffer.from(String(flags)), create: false };
+}
+
 /** For a file whose requests have been served, or have failed. */
 export async function removeRequests(file: Inode): Promise<void> {
   const names = await file.hiddenXattrNames();
   for (const uid of uidsIn(names)) await file.removeXattr(requestName(uid));
   if (names.includes(NO_ROOM)) await file.removeXattr(NO_ROOM);
+}
+
+/** @param uid null for all users @returns the xattrs of that user, and whether they are pending */
+function ownRequests(isFlagged: boolean, uids: readonly number[], uid: number | null):
+{ own: string[]; wasPending: boolean } {
+  return { own: uids.filter((each) => each === (uid ?? each)).map(requestName),
+    wasPending: isFlagged && (uid === null || (uids.length > 0 ? uids : [0]).includes(uid)) };
 }
 
 /**
@@ -154,19 +177,25 @@ export async function removeRequests(file: Inode): Promise<void> {
  * @returns whether there was such a request
  */
 export async function withdrawRequest(file: Inode, uid: number | null): Promise<boolean> {
-  const [isFlagged, uids] = [await isRequested(file), await storedUids(file)];
-  const wasPending = isFlagged && (uid === null || (uids.length > 0 ? uids : [0]).includes(uid));
-  const own = uids.filter((each) => each === (uid ?? each)).map(requestName);
-  if (wasPending && own.length === uids.length && file instanceof InodeSnapshot) {
-    // One transaction, because a repeated task would take the flag alone for root's request.
-    const flags = Buffer.from(String(await readFlags(file) & ~STAGE_REQUESTED));
-    await file.changeXattrs(new Map([[SAM_FLAGS, flags]]), [...own, QUEUED]);
-  } else {
-    for (const name of own) await file.removeXattr(name);
-    if (!wasPending || (await storedUids(file)).length > 0) return wasPending;
-    await changeFlags(file, 0n, STAGE_REQUESTED);
-    await file.removeXattr(QUEUED);
-  }
+  const { own, wasPending } = ownRequests(await isRequested(file), await storedUids(file), uid);
+  for (const name of own) await file.removeXattr(name);
+  if (!wasPending || (await storedUids(file)).length > 0) return wasPending;
+
+  await changeFlags(file, 0n, STAGE_REQUESTED);
+  await file.removeXattr(QUEUED);
   if ((await storedUids(file)).length > 0) await changeFlags(file, STAGE_REQUESTED, 0n);
   return true;
+}
+
+/** `withdrawRequest` as one conditional change. @returns null if there is nothing to change */
+export function withdrawalIn(row: Row, uid: number | null):
+{ ino: bigint; change: XattrChange; wasPending: boolean } | null {
+  const uids = uidsIn(row.names('hidden'));
+  const { own, wasPending } = ownRequests(isRequestedIn(row), uids, uid);
+  if (!wasPending && own.length === 0) return null;
+
+  const edit = !wasPending || own.length < uids.length ? { remove: own }
+    : { set: [flagsXattr(row, 0n, STAGE_REQUESTED)],
+      remove: [...own, QUEUED].filter((name) => row.xattrs.has(name)) };
+  return { ino: row.ino, change: { ...edit, ...row.expected }, wasPending };
 }

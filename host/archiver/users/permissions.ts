@@ -8,19 +8,24 @@ import { decodeAcl } from '../../core/acl.js';
 import type { Peer } from '../../env/os/agent_socket.js';
 import { MAY_READ, MAY_WRITE, permits } from '../../fs/permission.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { linksOf } from '../volume/inode_snapshot.js';
+import { Row } from '../volume/row.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
 export const MAY_SEARCH = 1;
+const ACL = 'system.posix_acl_access';
+
+/** The row of a batch call, or an inode that is still to be read. */
+export type Subject = Row | Inode;
 
 /** Tests for the `MAY_` bits of one inode. A malformed ACL grants nothing. */
-export async function rightsTo(peer: Peer, inode: Inode): Promise<(want: number) => boolean> {
-  const stored = await inode.getXattr('system.posix_acl_access').catch((e: unknown) => {
-    // The mount has the option noacl.
-    if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
-    return null;
-  });
+export async function rightsTo(peer: Peer, inode: Subject): Promise<(want: number) => boolean> {
+  const stored = inode instanceof Row ? inode.xattr(ACL)
+    : await inode.getXattr(ACL).catch((e: unknown) => {
+      // The mount has the option noacl.
+      if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
+      return null;
+    });
   const acl = stored && decodeAcl(stored);
   return (want) => (stored === null || acl !== null) &&
     permits(inode.posix, acl, { ...peer, groups: () => peer.groups }, want);
@@ -33,15 +38,15 @@ export class LivePermissions {
   constructor(private readonly volume: Volume, private readonly peer: Peer) {}
 
   /** The directories come first, because reading the ACL can break a lease. */
-  async mayRead(file: Inode): Promise<boolean> {
+  async mayRead(file: Subject): Promise<boolean> {
     if (this.peer.uid === 0) return true;
-    for (const { dirIno } of await linksOf(this.volume, file)) {
+    for (const { dirIno } of file instanceof Row ? file.links : await this.volume.links(file.ino)) {
       if (await this.mayEnter(dirIno)) return (await rightsTo(this.peer, file))(MAY_READ);
     }
     return false;
   }
 
-  async mayCreateIn(dir: Inode): Promise<boolean> {
+  async mayCreateIn(dir: Subject): Promise<boolean> {
     return [0, dir.posix.uid].includes(this.peer.uid) ||
       ((await rightsTo(this.peer, dir))(MAY_WRITE | MAY_SEARCH) && await this.mayEnter(dir.ino));
   }

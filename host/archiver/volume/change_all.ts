@@ -24,7 +24,7 @@ export interface Executors<T> {
 
 /** All batch calls come first, in inode order, because single calls can take hours. */
 export async function changeAll<T extends { ino: bigint }>({ volume, tuning }: RowDeps,
-  changes: readonly T[], executors: Executors<T>): Promise<void> {
+  changes: readonly T[], executors: Executors<NoInfer<T>>): Promise<void> {
   const sorted = [...changes].sort(byIno);
   const refused: T[] = [];
   for (let at = 0; at < sorted.length; at += tuning.callInodes) {

@@ -36,7 +36,7 @@ export interface RowParts {
 }
 
 /** Single calls cannot read these attributes of a symlink or a special file. */
-const NO_STAT: InodeStat = {
+export const NO_STAT: InodeStat = {
   metaSeq: 0n, dataSeq: 0n, dataVersion: 0n, size: 0, onlineBlocks: 0, offlineBlocks: 0,
   crtimeNs: 0n, retention: false, projectId: 0n,
 };

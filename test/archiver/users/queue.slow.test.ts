@@ -5,7 +5,7 @@ import { listQueue } from '../../../host/archiver/commands/queue.js';
 import { withdrawRequest } from '../../../host/archiver/state/stage_requests.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { MESSAGE_INODES_MAX } from '../../../host/archiver/users/call.js';
-import { withOpen } from '../../../host/archiver/volume/inode_batch.js';
+import { withOpen } from '../../../host/archiver/volume/row_pages.js';
 import type { QueueListing } from '../../../host/observe/archive/queue.js';
 import { reasonText } from '../../../host/observe/archive/queue.js';
 import { errnoError } from '../../../host/observe/errors.js';
