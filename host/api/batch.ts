@@ -76,6 +76,8 @@ export interface DescribeOptions {
   dataBytesMax?: number;
   /** EBUSY for a regular file that is open on this mount, and so may have a lease. */
   refuseOpen?: boolean;
+  /** Once the replies take this much memory, the result ends with a prefix of the inodes. */
+  replyBytesMax?: number;
 }
 
 export interface Described extends BatchStatus {
@@ -168,21 +170,24 @@ export class Batches {
 
   constructor(private readonly call: BatchCall) {}
 
-  async describe(inos: readonly bigint[], { dataBytesMax = 0, refuseOpen }: DescribeOptions):
-  Promise<Described[]> {
+  async describe(inos: readonly bigint[], options: DescribeOptions): Promise<Described[]> {
+    const { dataBytesMax = 0, refuseOpen, replyBytesMax = Infinity } = options;
     const isValid = Number.isInteger(dataBytesMax) && dataBytesMax >= 0;
     if (!isValid || dataBytesMax > BATCH_DATA_BYTES_MAX) {
       throw errnoError('EINVAL', `dataBytesMax must be from 0 to ${BATCH_DATA_BYTES_MAX}`);
     }
     const found: Described[] = [];
     const entries = inos.map((ino) => entryOf({ ino, dataVersion: 0n }));
-    let [seen, view] = [NOTHING as Buffer, viewOf(NOTHING)];
+    let [seen, view, replyBytes] = [NOTHING as Buffer, viewOf(NOTHING), 0];
     const fields = { dataBytesMax, flags: refuseOpen === true ? DESCRIBE_REFUSE_OPEN : 0 };
     await this.run('DESCRIBE_INODES', entries, fields, ({ expected }, errno, bytes, at) => {
-      if (bytes !== seen) [seen, view] = [bytes, viewOf(bytes)];
+      if (bytes !== seen) {
+        [seen, view] = [bytes, viewOf(bytes)];
+        replyBytes += bytes.length;
+      }
       const { ino } = expected;
       found.push({ ino, errno, inode: errno === null ? decode(ino, bytes, view, at) : null });
-    });
+    }, () => replyBytes >= replyBytesMax);
     return found;
   }
 
@@ -219,8 +224,8 @@ export class Batches {
   }
 
   private async run(name: BatchName, entries: readonly Entry[], fields: Fields,
-    receive: Receive): Promise<void> {
-    for (let done = 0; done < entries.length;) {
+    receive: Receive, isEnough = (): boolean => false): Promise<void> {
+    for (let done = 0; done < entries.length && !isEnough();) {
       const { isCarried } = this;
       const next = entries.slice(done, done + (isCarried ? CARRIED_INODES_MAX : this.inodesMax));
       try {

@@ -30,7 +30,7 @@ export const DEFAULT_TUNING = {
   smallBytes: 1 << 20,
   /** File operations in flight per step. */
   fileParallel: 8,
-  /** Inodes in one batch call. */
+  /** Inodes in one batch call of any size. A page of small rows has more (`row_pages.ts`). */
   callInodes: 128,
   /** What one table of a pass keeps in memory before it spills to scratch files. */
   spillChars: 4 << 20,

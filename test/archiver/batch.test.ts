@@ -98,20 +98,22 @@ void t.test('the error of one inode leaves the other rows of its page', async (t
 void t.test('with 64 KiB of xattrs on every file, pages stay small', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   const value = Buffer.alloc(32 << 10, 'x');
-  const inos = Array.from({ length: 700 }, (_, nr) => {
+  const ascending = Array.from({ length: 900 }, (_, nr) => {
     const node = s.mount.create(`f${nr}`, 0o100644);
     node.xattrs.set('user.a', value).set('user.b', value);
     return node.ino;
   });
 
-  for (const executor of EXECUTORS) {
+  const cases = [...EXECUTORS.map((executor) => ({ executor, inos: ascending })),
+    { executor: 'batch calls', inos: [...ascending].reverse() } as const];
+  for (const { executor, inos } of cases) {
     const pages = await s.with(async (ctx) => {
       const all: (bigint | undefined)[][] = [];
       for await (const page of rowPages(ctx, inos, WHOLE)) all.push(page.map(({ row }) => row?.ino));
       return all;
     }, volumeWith(s, executor));
     t.strictSame(pages.flat(), inos, executor);
-    // 8 MiB, and the call of 128 inodes that reaches them.
+    // 8 MiB from each executor.
     const rowsMax = Math.max(...pages.map((page) => page.length));
     t.ok(rowsMax * 2 * value.length <= 16 << 20, `${rowsMax} rows in a page`);
   }

@@ -21,9 +21,19 @@ export class SimBatch implements BatchCalls {
 
   constructor(private readonly volume: SimVolume) {}
 
-  describe(inos: readonly bigint[], dataBytesMax: number): Promise<(InodeState | null)[]> {
+  describe(inos: readonly bigint[], dataBytesMax: number, { replyBytesMax = Infinity } = {}):
+  Promise<(InodeState | null)[]> {
     const { volume } = this;
-    return this.each(inos.map((ino) => ({ ino })), () => (dataBytesMax > 0 ? 'read' : 'describe'),
+    const asked: { ino: bigint }[] = [];
+    let replyBytes = 0;
+    for (const ino of inos) {
+      if (replyBytes >= replyBytesMax) break;
+      for (const value of volume.mount.cluster.nodes.get(ino)?.xattrs.values() ?? []) {
+        replyBytes += value.length;
+      }
+      asked.push({ ino });
+    }
+    return this.each(asked, () => (dataBytesMax > 0 ? 'read' : 'describe'),
       null, (node) => {
         if (dataBytesMax > 0) this.describedMs.set(node.ino, volume.mount.cluster.clock.monotonicMs());
         const hasData = dataBytesMax > 0 && isFile(node) && node.size <= dataBytesMax &&

@@ -10,7 +10,7 @@ import { isFatal } from '../stop.js';
 import type { Row, RowParts } from './row.js';
 import { rowOf } from './row.js';
 import type { Read, RowDeps } from './row_pages.js';
-import { byIno, withOpen } from './row_pages.js';
+import { PAGE_SCALE, byIno, withOpen } from './row_pages.js';
 import type { BatchCalls, Inode, XattrChange } from './volume.js';
 
 export interface Executors<T> {
@@ -27,8 +27,9 @@ export async function changeAll<T extends { ino: bigint }>({ volume, tuning }: R
   changes: readonly T[], executors: Executors<NoInfer<T>>): Promise<void> {
   const sorted = [...changes].sort(byIno);
   const refused: T[] = [];
-  for (let at = 0; at < sorted.length; at += tuning.callInodes) {
-    const some = sorted.slice(at, at + tuning.callInodes);
+  const inodesMax = PAGE_SCALE * tuning.callInodes;
+  for (let at = 0; at < sorted.length; at += inodesMax) {
+    const some = sorted.slice(at, at + inodesMax);
     const isDone = volume.batch === null ? [] : await executors.batch(volume.batch, some);
     for (const [i, change] of some.entries()) {
       if (isDone[i] === true) executors.onBatched?.(change);

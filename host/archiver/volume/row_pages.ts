@@ -4,7 +4,8 @@
  *
  * Invariants
  *   - a page has consecutive items in their order, so a cursor can advance to its last one
- *   - a page ends with the call that reaches `PAGE_BYTES`, because users choose the size of xattrs
+ *   - users choose the size of xattrs, so batch replies and open inodes each give a page little
+ *     more than `PAGE_BYTES`, or than the size of `tuning.callInodes` rows
  *   - the path of a directory is read after every row that uses it
  *   - at most `tuning.fileParallel` inodes are open, and none while the caller has a page
  */
@@ -19,7 +20,8 @@ import type { Inode, Link, PosixStat, Volume } from './volume.js';
 import { BATCH_DATA_BYTES_MAX, ROOT_INO } from './volume.js';
 
 const PAGE_BYTES = 8 << 20;
-const PAGE_CALLS = 8;
+/** A page has up to this many times `tuning.callInodes` rows, because each call is expensive. */
+export const PAGE_SCALE = 8;
 const CALLS_AHEAD = 4;
 /** Pages grow from this size, so that a caller that stops early wastes little. */
 const FIRST_PAGE_ROWS = 16;
@@ -92,22 +94,26 @@ export function readPosix(volume: Volume, ino: bigint): Promise<PosixStat | null
 export const byIno = (a: { ino: bigint }, b: { ino: bigint }): number =>
   (a.ino < b.ino ? -1 : a.ino > b.ino ? 1 : 0);
 
-/** One batch call, in inode order because neighbours share a lock. @returns the bytes read */
-async function describe({ volume }: RowDeps, reads: readonly Read[], o: ReadOptions):
-Promise<number> {
+/**
+ * One batch call, in inode order because neighbours share a lock.
+ * @returns how many of the first `reads` it has described or refused
+ */
+async function describe({ volume }: RowDeps, reads: readonly Read[], o: ReadOptions,
+  replyBytesMax: number): Promise<number> {
   const sorted = [...reads].sort(byIno);
-  const states = await volume.batch?.describe(sorted.map(({ ino }) => ino),
-    Math.min(o.dataBytesMax ?? 0, BATCH_DATA_BYTES_MAX), { evenIfOpen: o.evenIfOpen === true });
+  const dataBytesMax = Math.min(o.dataBytesMax ?? 0, BATCH_DATA_BYTES_MAX);
+  const states = await volume.batch?.describe(sorted.map(({ ino }) => ino), dataBytesMax,
+    { evenIfOpen: o.evenIfOpen === true, replyBytesMax }) ?? reads.map(() => null);
 
-  let bytes = 0;
   for (const [i, read] of sorted.entries()) {
-    const state = states?.[i] ?? null;
-    if (state === null) continue;
-    const row = new Row(read.ino, true, state);
-    bytes += row.bytes;
-    if (row.posix.type !== 'file' || o.extents?.(row) !== true) read.result = row;
+    const state = states[i] ?? null;
+    const row = state && new Row(read.ino, true, state);
+    const lacksExtents = row?.posix.type === 'file' && o.extents?.(row) === true;
+    read.result = row === null || lacksExtents ? undefined : row;
   }
-  return bytes;
+
+  const unanswered = new Set(sorted.slice(states.length));
+  return unanswered.size === 0 ? reads.length : reads.findIndex((read) => unanswered.has(read));
 }
 
 /** @returns the bytes read */
@@ -123,9 +129,9 @@ async function fill({ volume }: RowDeps, read: Read, o: ReadOptions): Promise<nu
   }
 }
 
-/** Opens the inodes that have no row yet, until `bytesMax` is passed. @returns the bytes read */
+/** Opens the inodes that have no row yet, until `bytesMax` is passed. */
 async function fillAll(d: RowDeps, reads: readonly Read[], o: ReadOptions, bytesMax = Infinity):
-Promise<number> {
+Promise<void> {
   let bytes = 0;
   const unread = o.batchOnly === true ? [] : reads.filter((read) => read.needsOpen);
   await forEachLimit(unread, d.tuning.fileParallel, async (read) => {
@@ -133,7 +139,6 @@ Promise<number> {
     const readBytes = await fill(d, read, o);
     bytes += readBytes;
   });
-  return bytes;
 }
 
 /** Gives rows their paths. The option `paths` does that, unless a caller has to act in between. */
@@ -175,17 +180,18 @@ export async function loadPaths(d: RowDeps, reads: readonly Read[], o: ReadOptio
 /** Reads a prefix of `reads`, and removes it. */
 async function readPage<T>(d: RowDeps, reads: Read<T>[], o: ReadOptions, rowsMax: number):
 Promise<Read<T>[]> {
-  const page: Read<T>[] = [];
-  for (let bytes = 0; reads.length > 0 && page.length < rowsMax && bytes < PAGE_BYTES;) {
-    const some = reads.slice(0, Math.min(d.tuning.callInodes, rowsMax - page.length));
-    bytes += await describe(d, some, o);
-    bytes += await fillAll(d, some, o, PAGE_BYTES);
+  const wanted = reads.slice(0, rowsMax);
+  const countMin = Math.min(wanted.length, d.tuning.callInodes);
+  let count = await describe(d, wanted, o, PAGE_BYTES);
+  // The inodes that came first in the call can be the last items.
+  if (count < countMin / 2) count = await describe(d, wanted.slice(0, countMin), o, Infinity);
 
-    const end = o.batchOnly === true ? -1 : some.findIndex((read) => read.needsOpen);
-    page.push(...reads.splice(0, end < 0 ? some.length : end));
-    // The next page reads these again, so that its rows are not older than this one's.
-    if (end >= 0) for (const read of some.slice(end)) read.result = undefined;
-  }
+  const some = wanted.slice(0, count);
+  await fillAll(d, some, o, PAGE_BYTES);
+  const end = o.batchOnly === true ? -1 : some.findIndex((read) => read.needsOpen);
+  const page = reads.splice(0, end < 0 ? some.length : end);
+  // The next page reads these again, so that its rows are not older than this one's.
+  for (const read of wanted.slice(page.length)) read.result = undefined;
 
   if (o.paths === true) await loadPaths(d, page, o);
   return page;
@@ -198,8 +204,8 @@ AsyncGenerator<Read<T>[], void, undefined> {
   const next = async (): Promise<Read<T>[]> => {
     const page = await readPage(d, waiting, o, rowsMax);
     await o.onPage?.(page);
-    const calls = d.volume.batch === null ? 1 : PAGE_CALLS;
-    rowsMax = Math.min(2 * rowsMax, calls * d.tuning.callInodes);
+    const scale = d.volume.batch === null ? 1 : PAGE_SCALE;
+    rowsMax = Math.min(2 * rowsMax, scale * d.tuning.callInodes);
     return page;
   };
 
