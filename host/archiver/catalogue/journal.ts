@@ -17,8 +17,7 @@ import { JOURNAL_FILE, openJournalToWrite } from '../state/journal_file.js';
 import { ON_JOURNAL } from '../state/xattrs.js';
 import { DAY_MS } from '../tuning.js';
 import type { Inode, Volume } from '../volume/volume.js';
-import type { InodeLine } from './line.js';
-import { encodeLine, inoOfLine } from './line.js';
+import { inoOfLine } from './line.js';
 
 const PAGE_BYTES = 60_000;
 const PAGE = /^(scoutfs\.hide\.arc\.copied\.(\d+)\.(\d+)\.\d+\.(\d+))\.\d+$/;
@@ -45,8 +44,8 @@ export interface Batch extends BatchName {
 }
 
 export async function storeBatch(volume: Volume, id: bigint, timeMs: number, sinceMs: number,
-  lines: readonly InodeLine[]): Promise<void> {
-  const bytes = gzipSync(lines.map(encodeLine).join('\n'), { level: 1 });
+  lines: readonly string[]): Promise<void> {
+  const bytes = gzipSync(lines.join('\n'), { level: 1 });
   const pages = Math.ceil(bytes.length / PAGE_BYTES);
   await using file = await openJournalToWrite(volume);
   for (let page = 0; page < pages; page++) {

@@ -86,7 +86,7 @@ function encodeBytes(bytes: Buffer): unknown {
 const unlessZero = (n: bigint): string | undefined => n === 0n ? undefined : String(n);
 const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undefined : list;
 
-/** Without the newline. It begins with `{"ino":NUMBER,`. */
+/** Without the newline. It begins with `{"ino":NUMBER,`, and `xattrs` is its last key. */
 export function encodeLine(line: InodeLine | Tombstone): string {
   if ('deleted' in line) return `{"ino":${line.ino},"deleted":true}`;
   return JSON.stringify({
@@ -102,6 +102,11 @@ export function encodeLine(line: InodeLine | Tombstone): string {
     holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
     xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
   });
+}
+
+/** Adds xattrs, whose names and values are ASCII, to the text of a line that has none. */
+export function withXattrs(text: string, xattrs: readonly (readonly [string, string])[]): string {
+  return `${text.slice(0, -1)},"xattrs":${JSON.stringify(xattrs)}}`;
 }
 
 /** A UTF-16 unit takes at most 3 bytes, so a short line needs no count. */

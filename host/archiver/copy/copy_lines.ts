@@ -7,7 +7,8 @@ import { LINE_PARTS, describeRow, essentialsOf, fitted, lineOf } from '../catalo
 import type { Description } from '../catalogue/describe.js';
 import { storeBatch } from '../catalogue/journal.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { ROOT_INO } from '../catalogue/line.js';
+import { ROOT_INO, encodeLine, withXattrs } from '../catalogue/line.js';
+import { latin1 } from '../format/tar.js';
 import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -34,16 +35,21 @@ function isShort({ links, xattrs, holes }: InodeLine): boolean {
   return links.length === 1 && xattrs.length === 0 && holes.length === 0;
 }
 
-function withRecord(line: InodeLine, { record, xattrs }: Copied): InodeLine {
+function withRecord(line: InodeLine | string, { record, xattrs }: Copied): string {
+  if (typeof line === 'string') {
+    return withXattrs(line, xattrs.map(({ name, value }) => [name, latin1(value)]));
+  }
+
   const added = xattrs.map(({ name, value }) =>
     ({ name: Buffer.from(name, 'latin1'), value: Buffer.from(value) }));
   const others = line.xattrs.filter(({ name }) => !added.some((each) => each.name.equals(name)));
-  return { ...line, xattrs: [...others, ...added],
-    ...line.version !== record.version && { size: BigInt(record.size), holes: [] } };
+  return encodeLine({ ...line, xattrs: [...others, ...added],
+    ...line.version !== record.version && { size: BigInt(record.size), holes: [] } });
 }
 
 export class CopyLines {
-  private readonly files = new Map<bigint, InodeLine>();
+  /** As text, a line takes less memory. That is for a short one of the version that is copied. */
+  private readonly files = new Map<bigint, InodeLine | string>();
   private readonly directories = new Map<number, InodeLine | null>([[ROOT_INO, null]]);
   /** The directories that have an entry there, and are still to be read. */
   private readonly unread: bigint[] = [];
@@ -52,17 +58,18 @@ export class CopyLines {
   constructor(private readonly ctx: Context) {}
 
   /** Call it before the last check that the file is unchanged. */
-  async describe(file: Inode): Promise<void> {
-    this.add(await rowOf(this.ctx.volume, file, LINE_PARTS));
+  async describe(file: Inode, c: Candidate): Promise<void> {
+    this.add(await rowOf(this.ctx.volume, file, LINE_PARTS), c);
     await this.describeAncestors();
   }
 
   /** Call `describeAncestors` soon afterwards. */
-  add(row: Row): void {
+  add(row: Row, c: Candidate): void {
     const inode = lineOf(row);
     const line = inode === null || isShort(inode) ? inode : this.bounded(fitted(inode));
     if (line === null) return;
-    this.files.set(row.ino, line);
+    const isFinal = isShort(line) && line.version === c.version;
+    this.files.set(row.ino, isFinal ? encodeLine(line) : line);
     this.noteParents(line);
   }
 
@@ -85,10 +92,11 @@ export class CopyLines {
     });
     const [first] = copies;
     if (first === undefined || lines.length === 0) return;
+    const directories = [...this.directories.values()].filter((line) => line !== null);
     const nowMs = this.ctx.now();
     await storeBatch(this.ctx.volume, first.record.segments[0]?.container ?? first.file.ino, nowMs,
       copies.reduce((min, { file }) => Math.min(min, file.sinceMs), nowMs),
-      [...[...this.directories.values()].filter((line) => line !== null), ...lines]);
+      [...directories.map(encodeLine), ...lines]);
   }
 
   private addDirectory(read: Read): void {

@@ -196,6 +196,7 @@ export interface FileFacts {
   project: number | bigint;
 }
 
+/** Never modified: the files of one rule share it. */
 export interface Placement {
   /** Indexes into `policy.rules`, ascending: the first matching rule of each name. */
   rules: number[];
@@ -222,16 +223,23 @@ function compileRule(rule: Rule): (path: string, file: FileFacts) => boolean {
  */
 export function compileRules(policy: Policy): (file: FileFacts) => Placement {
   const tests = policy.rules.map(compileRule);
-  return (file) => {
-    const indexes = new Set(file.paths.map((bytes) => {
-      const path = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
-      return tests.findIndex((matches) => matches(path, file));
-    }));
+  const ruleOf = (bytes: Uint8Array, file: FileFacts): number => {
+    const path = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
+    return tests.findIndex((matches) => matches(path, file));
+  };
+  const placementOf = (indexes: ReadonlySet<number>): Placement => {
     assert(!indexes.has(-1), 'the last rule matches every file');
     const rules = policy.rules.filter((_, i) => indexes.has(i));
     const copies = [...new Set(rules.flatMap((rule) => rule.copies))];
     return { rules: [...indexes].sort((a, b) => a - b), copies,
       release: copies.length > 0 && rules.every((rule) => rule.release) };
+  };
+
+  const shared = policy.rules.map((_, i) => placementOf(new Set([i])));
+  return (file) => {
+    const indexes = file.paths.map((bytes) => ruleOf(bytes, file));
+    return (indexes.length === 1 ? shared[indexes[0] as number] : null)
+      ?? placementOf(new Set(indexes));
   };
 }
 

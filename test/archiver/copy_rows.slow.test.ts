@@ -2,6 +2,9 @@
 import t from 'tap';
 import { Roster } from '../../host/archiver/agent/roster.js';
 import { Workers } from '../../host/archiver/agent/workers.js';
+import { PART_LIMITS } from '../../host/archiver/catalogue/collector.js';
+import { loadBatches } from '../../host/archiver/catalogue/journal.js';
+import { decodeLine, encodeLine } from '../../host/archiver/catalogue/line.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { parseRecordName, referenceName } from '../../host/archiver/state/record.js';
 import { countCalls } from './call_counts.js';
@@ -33,6 +36,11 @@ void t.test('a first copy describes a file for its plan and for its data', async
   await copyStep(s, volume);
   t.strictSame(s.copied(...NAMES), NAMES);
   t.hasStrict(calls, { opens: 0, described: 2 * NAMES.length, recorded: NAMES.length });
+
+  const { batches } = await s.with((ctx) => loadBatches(ctx.volume, PART_LIMITS, ctx.now()));
+  const texts = batches.flatMap(({ lines }) => lines.map(({ text }) => text));
+  t.equal(texts.filter((text) => text.includes(REFERENCE)).length, NAMES.length);
+  t.strictSame(texts, texts.map((text) => encodeLine(decodeLine(text))), 'canonical journal lines');
 });
 
 for (const isRefused of [false, true]) {
