@@ -40,7 +40,7 @@ export const DEFAULT_TUNING = {
   batchMembers: 100_000,
   /** From this number on, the sweep and `status` avoid reading every ledger. */
   manyContainers: 1000,
-  /** Descriptors that one batch may keep open. */
+  /** Descriptors that a restore from tape may keep open. Only an explicit value applies. */
   openFiles: 200,
   waiterBusyPollMs: 5,
   waiterIdlePollMs: 100,
