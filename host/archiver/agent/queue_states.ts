@@ -10,7 +10,7 @@ import type { Context } from '../store/context.js';
 import { parseObstacle } from '../store/fetch.js';
 import type { Transfer, Transfers, Wanted } from '../store/transfers.js';
 import { UNWANTED_TEXT } from '../store/transfers.js';
-import { withOpen } from '../volume/inode_batch.js';
+import { withOpen } from '../volume/row_pages.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 
 const PHASES = ['reading', 'sent', 'elsewhere', 'queued'];

@@ -10,7 +10,7 @@
 import { readUnread } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import { MINUTE_MS } from '../tuning.js';
-import { withOpen } from '../volume/inode_batch.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Pressure } from './pressure.js';
 import type { Backlog, Device, Origin, Requested } from './request_room.js';
 import {

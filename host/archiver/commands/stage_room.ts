@@ -13,20 +13,21 @@ import { DEMAND, INOS_MAX, Leases, PROMISE, promiseOf }
   from '../../observe/archive/space_protocol.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
 import { whileServing } from '../agent/serving.js';
 import { readLeases } from '../agent/pressure.js';
 import { WaiterService } from '../agent/waiters.js';
-import { allocatedBytes } from '../reclaim/prealloc.js';
-import { whyNotReleasable } from '../reclaim/release.js';
+import { allocatedIn, hidesAllocated } from '../reclaim/prealloc.js';
+import { loadFacts, whyKept } from '../reclaim/release.js';
 import type { StageService } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/room.js';
 import { unlessNoSpace } from '../stage/stage_plan.js';
 import { earliest, readCursor } from '../state/cursor.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import type { FileView, Ledgers } from '../store/inspect.js';
+import { LedgerCache, VIEW_PARTS, inspectRow } from '../store/inspect.js';
+import type { Read } from '../volume/row_pages.js';
+import { rowPages } from '../volume/row_pages.js';
 import { releaseNow } from '../agent/release_now.js';
 
 /** In units of `tuning.pollMs`: how long pending deletions and a starting agent are waited for. */
@@ -159,36 +160,44 @@ export class StageRoom {
   /** In the order of release. */
   private async *candidates(): AsyncGenerator<Candidate> {
     const { ctx, ctx: { state, volume } } = this;
-    const [inodes, ledgers] = [new InodeBatch(ctx), new LedgerCache(ctx)];
+    const cache = new LedgerCache(ctx);
     const walk = volume.inodes(earliest(await readCursor(state, 'release')),
       (await volume.stat()).committedSeq);
     const open: Candidate[] = [];
-    for await (const file of mapAhead(walk, inodes.parallel,
-      ({ ino }) => this.candidate(ino, inodes, ledgers))) {
-      if (file?.isOpen === true) open.push(file);
-      else if (file !== null) yield file;
+    for await (const page of rowPages(ctx, walk, { extents: hidesAllocated, ...VIEW_PARTS })) {
+      const files = page.flatMap((read) => this.allocatedFile(read) ?? []);
+      const ledgers = await loadFacts(ctx, files.map(({ view }) => view), cache);
+
+      // Concurrent queries for open files share a call. The agents report a file that fails.
+      const candidates = await Promise.all(files.map(({ view, bytes }) =>
+        this.candidate(view, bytes, ledgers).catch(ignoreUnlessFatal)));
+      for (const file of candidates) {
+        if (file?.isOpen === true) open.push(file);
+        else if (file) yield file;
+      }
     }
     yield* open;
   }
 
-  private async candidate(ino: bigint, inodes: InodeBatch, ledgers: LedgerCache):
-  Promise<Candidate | null> {
-    const { ctx } = this;
-    if (this.named.has(ino)) return null;
+  /** @returns null for a named file, and for one that frees nothing or cannot be read */
+  private allocatedFile(read: Read): { view: FileView; bytes: number } | null {
     try {
-      return await inodes.use(ino, async (file) => {
-        if (file.posix.type !== 'file') return null;
-        const bytes = await allocatedBytes(file, await file.stat());
-        const view = bytes === 0 ? null : await inspect(ctx, file);
-        if (view === null || await whyNotReleasable(ctx, view, ledgers) !== null) return null;
-        const openFor = await ctx.volume.openFor?.(ino) ?? null;
-        return openFor === 'writing' ? null
-          : { ino, bytes, targets: view.placement.copies.join(), isOpen: openFor !== null };
-      });
-    } catch (e) {
-      // The agents report such a file.
-      if (isFatal(e)) throw e;
+      const { row } = read;
+      const view = this.named.has(read.ino) ? null : inspectRow(this.ctx, row);
+      const bytes = row && view ? allocatedIn(row) : 0;
+      return view && bytes > 0 ? { view, bytes } : null;
+    } catch {
       return null;
     }
+  }
+
+  private async candidate(view: FileView, bytes: number, ledgers: Ledgers):
+  Promise<Candidate | null> {
+    const { ino, placement } = view;
+    if (whyKept(this.ctx, view, ledgers, false) !== null) return null;
+
+    const openFor = await this.ctx.volume.openFor?.(ino) ?? null;
+    return openFor === 'writing' ? null
+      : { ino, bytes, targets: placement.copies.join(), isOpen: openFor !== null };
   }
 }

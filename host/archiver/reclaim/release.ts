@@ -85,7 +85,7 @@ Promise<Ledgers> {
  * Why a file must stay online; null if only hash and targets remain to be checked.
  * @param makesRoom the blocks of a partly online file go even if its stage request is pending
  */
-function whyKept(ctx: Context, view: FileView, ledgers: Ledgers, makesRoom: boolean):
+export function whyKept(ctx: Context, view: FileView, ledgers: Ledgers, makesRoom: boolean):
 string | null {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
   if (!view.placement.release) return "its rule has 'release: never'";
