@@ -11,16 +11,15 @@ const ts = createRequire(import.meta.url)('typescript') as typeof TypeScript;
 
 const RULE = 'scoutfs/destruction';
 /** The modules that declare the types in `CODE`. Loading the whole project takes half a minute. */
-const DECLARATIONS = ['pool/target_pool', 'targets/target', 'volume/inode_batch', 'volume/volume']
+const DECLARATIONS = ['pool/target_pool', 'targets/target', 'volume/volume']
   .map((name) => join(repoDir, 'host/archiver', `${name}.ts`));
 
 const CODE = `import { deleteObject } from '../store/objects.js';
 import type { PooledTarget } from '../pool/target_pool.js';
-import type { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
-export async function f(file: Inode | null, batch: InodeBatch, target: PooledTarget) {
+import type { BatchCalls, Inode } from '../volume/volume.js';
+export async function f(file: Inode | null, batch: BatchCalls, target: PooledTarget) {
   await file?.release(0, 4096, 1n);
-  await batch.release({ ino: 1n, dataVersion: 1n });
+  await batch.release([{ ino: 1n, dataVersion: 1n }]);
   await target.io.delete('key');
   await deleteObject(target, 'key');
   new Map().delete('key');
@@ -51,5 +50,5 @@ async function linesHit(path: string): Promise<number[]> {
   return results.flatMap((r) => r.messages).map((m) => m.line);
 }
 
-t.strictSame(await linesHit('host/archiver/keeper/heal.ts'), [1, 6, 7, 8]);
+t.strictSame(await linesHit('host/archiver/keeper/heal.ts'), [1, 5, 6, 7]);
 t.strictSame(await linesHit('host/archiver/reclaim/sweep.ts'), []);

@@ -14,7 +14,7 @@ import { clip, uncovered } from '../stage/stage_plan.js';
 import type { FileRecord } from '../state/record.js';
 import type { Range } from '../targets/target.js';
 import type { Row } from '../volume/row.js';
-import { hidesUnwritten, unwrittenBytes, unwrittenIn } from '../volume/unwritten.js';
+import { hidesUnwritten, unwrittenIn } from '../volume/unwritten.js';
 import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
@@ -42,14 +42,6 @@ export function hidesAllocated(row: Pick<Row, 'stat' | 'preallocBlocks'>): boole
 /** What a release can free. The blocks past the EOF of a dense online file are omitted. */
 export function allocatedIn(row: Row): number {
   return row.stat.onlineBlocks * BLOCK_BYTES + (isDense(row.stat) ? 0 : releasableUnwrittenIn(row));
-}
-
-/** `allocatedIn` for an open inode. */
-export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
-  const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
-  if (!hidesAllocated({ stat, preallocBlocks: null })) return onlineBytes;
-  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
-  return onlineBytes + (stat.retention ? 0 : inside) + pastEof;
 }
 
 /**

@@ -212,7 +212,7 @@ class Release {
     if (late !== null) return late;
     if (selection === null) {
       const bytes = await releasePreallocated(file, record, extents);
-      // As in `allocatedBytes`, the blocks past the EOF of a dense file do not count.
+      // As in `allocatedIn`, the blocks past the EOF of a dense file do not count.
       if (stat.onlineBlocks * BLOCK_BYTES < stat.size) this.count(bytes);
       ctx.stats.counters.releasedFiles += Math.sign(this.freedBytes);
     }

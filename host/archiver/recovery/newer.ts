@@ -461,7 +461,8 @@ export class Difference {
     const row = await this.stats.get(BigInt(ino)).catch(() => null);
     // Single calls cannot read the meta seq of a symlink or a special file, and leave it 0.
     const metaSeq = row?.stat.metaSeq ?? 0n;
-    if (row === null || (metaSeq === 0n && !row.isAtomic) || metaSeq > lastSharedSeq) return 'local';
+    if (row === null || (metaSeq === 0n && !row.isAtomic)) return 'local';
+    if (metaSeq > lastSharedSeq) return 'local';
     if (metaSeq <= coveredSeq) return 'none';
 
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.

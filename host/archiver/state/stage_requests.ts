@@ -43,7 +43,7 @@ export interface StageRequest {
 
 export const requestName = (uid: number): string => `${REQUEST}${uid}`;
 
-export async function isRequested(file: Inode): Promise<boolean> {
+async function isRequested(file: Inode): Promise<boolean> {
   return (await readFlags(file) & STAGE_REQUESTED) !== 0n;
 }
 

@@ -9,7 +9,7 @@
 import type { ByNumber } from '../../api/by_number.js';
 import { XATTR_CREATE, XATTR_REPLACE } from '../../env/os/file_calls.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { namesOf } from './inode_snapshot.js';
+import { namesOf } from './row.js';
 import type { DirEntry, Inode, InodeStat, InodeState, PosixStat } from './volume.js';
 import { METADATA_FULL } from './volume.js';
 
@@ -65,11 +65,11 @@ export class MountedDirectory implements Inode {
   }
 
   xattrNames(): Promise<string[]> {
-    return this.get((state) => namesOf(state, false), (dir) => dir.xattrNames());
+    return this.get((state) => namesOf(state, 'visible'), (dir) => dir.xattrNames());
   }
 
   hiddenXattrNames(): Promise<string[]> {
-    return this.get((state) => namesOf(state, true), (dir) => dir.hiddenXattrNames());
+    return this.get((state) => namesOf(state, 'hidden'), (dir) => dir.hiddenXattrNames());
   }
 
   async *eachHiddenXattrName(): AsyncGenerator<string> {

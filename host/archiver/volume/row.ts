@@ -12,7 +12,6 @@ import assert from 'node:assert/strict';
 import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { linksOf, pathsOf } from './inode_snapshot.js';
 import type {
   Expected, Extent, Inode, InodeStat, InodeState, Link, PosixStat, Volume,
 } from './volume.js';
@@ -55,6 +54,13 @@ class Unread {
   get value(): Buffer {
     return notRequested(this.name);
   }
+}
+
+/** In the order of their listing. */
+export function namesOf({ xattrs }: InodeState, kind: 'hidden' | 'visible'): string[] {
+  const names: string[] = [];
+  for (const [name, { hidden }] of xattrs) if (hidden === (kind === 'hidden')) names.push(name);
+  return names;
 }
 
 export class Row implements InodeState {
@@ -128,13 +134,8 @@ export class Row implements InodeState {
     return value === null ? null : decodeJson(value, `${name} of inode ${this.ino}`);
   }
 
-  /** In the order of their listing. */
   names(kind: 'hidden' | 'visible'): string[] {
-    const names: string[] = [];
-    for (const [name, { hidden }] of this.xattrs) {
-      if (hidden === (kind === 'hidden')) names.push(name);
-    }
-    return names;
+    return namesOf(this, kind);
   }
 }
 
@@ -191,7 +192,7 @@ export async function rowOf(volume: Volume | null, file: Inode, parts: RowParts,
   const visible = parts.visible === true ? await visibleNames(file) : [];
   if (parts.xattrs) state.xattrs = await readXattrs(file, parts.xattrs, visible ?? ACLS, hasIoctls);
   if (parts.target === true && posix.type === 'symlink') state.target = await file.readlink();
-  if (parts.links === true && volume) state.links = await linksOf(volume, file);
+  if (parts.links === true && volume) state.links = await volume.links(ino);
 
   const row = new Row(ino, false, { ...state, posix, stat });
   row.hasUnlistedXattrs = visible === null;
@@ -201,6 +202,6 @@ export async function rowOf(volume: Volume | null, file: Inode, parts: RowParts,
   }
 
   // A link that is made after the open moves the inode in the index, so it is seen later.
-  if (parts.paths === true && volume) row.paths = await pathsOf(volume, file, posix.nlink);
+  if (parts.paths === true && volume) row.paths = await volume.paths(ino, posix.nlink);
   return row;
 }

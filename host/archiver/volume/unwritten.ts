@@ -1,9 +1,8 @@
 /**
  * Measures the blocks that fallocate(2) or the file system has preallocated.
  */
-import { InodeSnapshot } from './inode_snapshot.js';
 import type { Row } from './row.js';
-import type { Inode, InodeStat } from './volume.js';
+import type { InodeStat } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
 
 /** The default of data_prealloc_blocks. */
@@ -28,8 +27,7 @@ export const hidesUnwritten = ({ preallocBlocks }: Pick<Row, 'preallocBlocks'>):
   preallocBlocks === null;
 
 /** In bytes. */
-export function unwrittenIn({ preallocBlocks, extents, stat }:
-Pick<Row, 'preallocBlocks' | 'extents'> & { stat: { size: number } }): Unwritten {
+export function unwrittenIn({ preallocBlocks, extents, stat }: Row): Unwritten {
   if (preallocBlocks !== null) return { inside: 0, pastEof: preallocBlocks * BLOCK_BYTES };
 
   const end = roundUpToBlock(stat.size);
@@ -41,11 +39,4 @@ Pick<Row, 'preallocBlocks' | 'extents'> & { stat: { size: number } }): Unwritten
     pastEof += length - insideBytes;
   }
   return { inside, pastEof };
-}
-
-export async function unwrittenBytes(file: Inode, size: number): Promise<Unwritten> {
-  if (file instanceof InodeSnapshot) {
-    return { inside: 0, pastEof: await file.preallocBlocks() * BLOCK_BYTES };
-  }
-  return unwrittenIn({ preallocBlocks: null, extents: await file.extents(), stat: { size } });
 }
