@@ -41,6 +41,7 @@ export const DEFAULT_TUNING = {
   /** From this number on, the sweep and `status` avoid reading every ledger. */
   manyContainers: 1000,
   /** Descriptors that a restore from tape may keep open. Only an explicit value applies. */
+  openFiles: 200,
   waiterBusyPollMs: 5,
   waiterIdlePollMs: 100,
   pollMs: SECOND_MS,
