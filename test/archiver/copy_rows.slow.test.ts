@@ -7,6 +7,8 @@ import { loadBatches } from '../../host/archiver/catalogue/journal.js';
 import { decodeLine, encodeLine } from '../../host/archiver/catalogue/line.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { parseRecordName, referenceName } from '../../host/archiver/state/record.js';
+import type { Inode } from '../../host/archiver/volume/volume.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { countCalls } from './call_counts.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimBatch } from './sim_batch.js';
@@ -19,9 +21,24 @@ async function writeAll(s: Scene, seed: string): Promise<void> {
   for (const name of NAMES) await s.mount.write(name, bytesOf(seed + name, 100));
 }
 
-async function copyStep(s: Scene, volume: SimVolume): Promise<void> {
+/** Batch calls refuse the inode, and `change` replaces some of its single calls. */
+function withOpenInode(s: Scene, ino: bigint, change: (file: Inode) => void): SimVolume {
+  const volume = s.mount.volume();
+  (volume.batch as SimBatch).refuses = (each) => each === ino;
+  const open = volume.open.bind(volume);
+  volume.open = async (each) => {
+    const file = await open(each);
+    if (file !== null && each === ino) change(file);
+    return file;
+  };
+  return volume;
+}
+
+/** @param waitedFor the files whose writers wait for space */
+async function copyStep(s: Scene, volume: SimVolume, waitedFor: bigint[] = []): Promise<void> {
   await s.with(async (ctx) => {
-    const { copy, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
+    const { copy, pressure, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
+    pressure.readDemands = async () => { pressure.waitedFor = new Set(waitedFor); };
     await ctx.state.settle(ctx.clock);
     await seqTimes.tick();
     await copy.run(ALL_SHARES);
@@ -62,3 +79,16 @@ for (const isRefused of [false, true]) {
     t.strictSame(left, NAMES.map(() => [1, 1]), 'one record and one reference');
   });
 }
+
+void t.test('a leased file whose writer waits for space does not block the walk', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('leased', 'other');
+  const { ino } = s.mount.find('leased');
+  const volume = withOpenInode(s, ino, (file) => {
+    file.stat = () => Promise.reject(errnoError('EAGAIN'));
+    // The writer holds the inode lock.
+    file.setXattr = () => new Promise(() => undefined);
+  });
+  await copyStep(s, volume, [ino]);
+  t.strictSame(s.copied('leased', 'other'), ['other']);
+});
