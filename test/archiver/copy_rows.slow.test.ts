@@ -92,3 +92,25 @@ void t.test('a leased file whose writer waits for space does not block the walk'
   await copyStep(s, volume, [ino]);
   t.strictSame(s.copied('leased', 'other'), ['other']);
 });
+
+void t.test('a record that waits for an inode lock does not delay the others', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('rewritten');
+  await s.once();
+  await s.mount.write('rewritten', bytesOf('again'));
+  await s.write('locked');
+
+  let copiedMeanwhile: string[] | undefined;
+  const volume = withOpenInode(s, s.mount.find('locked').ino, (file) => {
+    const setXattr = file.setXattr.bind(file);
+    file.setXattr = async (...args) => {
+      await s.clock.sleep(10_000);
+      copiedMeanwhile ??= s.copied('locked', 'rewritten');
+      return setXattr(...args);
+    };
+  });
+  (volume.batch as SimBatch).refuses = () => true;
+  await copyStep(s, volume);
+  t.strictSame(copiedMeanwhile, ['rewritten']);
+  t.strictSame(s.copied('locked'), ['locked']);
+});

@@ -123,14 +123,14 @@ export async function recordAll(ctx: Context, lines: CopyLines, startMs: number,
     for (const read of page) if (!read.needsOpen) read.item.change = replacementOf(read);
   }
 
-  const single = (recording: Recording): Promise<void> =>
-    recordOpen(ctx, recording).catch((e: unknown) => markFailed(ctx, recording.ino, 'copy', e));
   await changeAll(ctx, all.filter(({ change }) => change !== null), {
     batch: (calls, some) => calls.record(some.map(({ change }) => change as XattrChange)),
     onBatched: (recording) => { count(ctx, recording); },
-    single,
+    single: () => Promise.resolve(),
   });
-  await forEachLimit(replacing.filter(({ change }) => change === null), fileParallel, single);
+  // One queue for all single calls, so that a file with a held inode lock delays no other.
+  await forEachLimit(all.filter(({ isCreated }) => !isCreated), fileParallel, (recording) =>
+    recordOpen(ctx, recording).catch((e: unknown) => markFailed(ctx, recording.ino, 'copy', e)));
 
   for (const { file, record, isCreated } of replacing) {
     if (isCreated) await noteCopy(ctx, file, totalLength(record.segments));
