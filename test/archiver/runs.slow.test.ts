@@ -3,7 +3,7 @@
  * merged runs, and with records that exceed its read buffers.
  */
 import t from 'tap';
-import { Runs } from '../../host/archiver/spill/runs.js';
+import { Runs } from '../../host/tools/rewrite/runs.js';
 import type { SyncScratchFile } from '../../host/env/scratch.js';
 import { seeded } from '../lib/core.js';
 

@@ -7,10 +7,11 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_EXTENT_TYPE, DIRENT_TYPE, DT_DIR, DT
   FS_ZONE, INODE_TYPE, ROOT_INO, SEF_OFFLINE, SEF_UNWRITTEN, XATTR_TYPE }
   from '../../host/core/format.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
+import { realSyncScratch } from '../../host/env/scratch.js';
 import { num } from '../../host/tools/check/keys.js';
 import { MemoryBudget } from '../../host/tools/check/memory.js';
-import { anonymousStage } from '../../host/tools/rewrite/anonymous.js';
-import { rebuild } from '../../host/tools/rewrite/rewrite.js';
+import { anonymized } from '../../host/tools/rewrite/anonymous.js';
+import { writeVolume } from '../../host/tools/rewrite/rewrite.js';
 import type { RebuildOptions } from '../../host/tools/rewrite/rewrite.js';
 import { openSource } from '../../host/tools/rewrite/source.js';
 import { FS_CASES } from '../tools/damage_fs.js';
@@ -221,9 +222,11 @@ await t.test('a file that goes offline keeps its holes, if its extents are compl
 });
 
 await t.test('a rebuild of invalid items', async (t) => {
-  const rebuilt = async (edit: Edit, opts: Partial<RebuildOptions> = {}): Promise<Buffer> => {
+  const rebuilt = async (edit: Edit, opts: Partial<RebuildOptions> = {},
+    isAnonymous = false): Promise<Buffer> => {
     const [sb, blocks] = [editor.sb(), [] as Buffer[]];
-    await rebuild(edited(base, edit).meta, sb,
+    const source = openSource(edited(base, edit).meta, sb);
+    await writeVolume(isAnonymous ? anonymized(source, new Uint8Array(32), realSyncScratch) : source, sb,
       { write: async (_, block) => { blocks.push(Buffer.from(block)); } },
       { ...sb, random: seededRandom(1), ...opts });
     return Buffer.concat(blocks);
@@ -240,6 +243,6 @@ await t.test('a rebuild of invalid items', async (t) => {
       ...xattrItems(s.fifo, 0, 'scoutfs.hide.hide.secret', Buffer.from('secret')));
   };
   t.ok((await rebuilt(secrets)).includes('secret'));
-  t.notOk((await rebuilt(secrets, { stages: [anonymousStage(new Uint8Array(32))] }))
+  t.notOk((await rebuilt(secrets, {}, true))
     .includes('secret'), 'an anonymous dump has no user data');
 });

@@ -3,18 +3,25 @@
  * data.
  */
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import t from 'tap';
 import {
-  DIRENT_TYPE, Dirent, FS_ZONE, SYMLINK_TYPE, XATTR_TYPE, Xattr,
+  DIRENT_TYPE, DT_FIFO, Dirent, FS_ZONE, SYMLINK_TYPE, XATTR_TYPE, Xattr,
 } from '../../host/core/format.js';
+import { keyBytes } from '../../host/core/keys.js';
+import { realSyncScratch } from '../../host/env/scratch.js';
 import { checkVolume } from '../../host/tools/check.js';
+import { compareKeys } from '../../host/tools/check/keys.js';
+import { anonymized } from '../../host/tools/rewrite/anonymous.js';
 import { Renamer } from '../../host/tools/rewrite/names.js';
 import { openSource } from '../../host/tools/rewrite/source.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import type { Device } from '../../host/env/device.js';
 import { openDevice } from '../../host/env/device.js';
+import { compareKey, viewOf } from '../lib/damage.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { MemDevice } from '../lib/memdevice.js';
+import { linkItems, xattrItems } from '../lib/samples.js';
 import { skipWithoutZstd, tempDir, unpackFixture } from '../lib/shared.js';
 
 /** What users have written on a volume. */
@@ -70,6 +77,35 @@ t.test('a volume of upstream', { skip: skipWithoutZstd() }, async (t) => {
   const own = was.xattrs.filter((name) => name.replace(/^\w+\./, '').length > 3 &&
     !/^(system\.posix_acl_|security\.(selinux|capability))/.test(name));
   t.strictSame(own.filter((name) => is.xattrs.includes(name)), [], 'no name of an xattr is left');
+});
+
+t.test('many entries or xattrs of one inode are sorted in a scratch file', async (t) => {
+  const count = 10_000;
+  const items = Array.from({ length: count }, (_, i) => [
+    ...xattrItems(2, i, `user.a long name ${i}`, Buffer.alloc(i % 100 === 0 ? 2000 : 4)),
+    ...linkItems(2, `a long name ${i}`, 2 + i, 3, DT_FIFO).slice(0, 1),
+  ]).flat().sort((a, b) => compareKey(a.key, b.key))
+    .map(({ key, value }, seq) => ({ key: keyBytes(key), seq, value: Uint8Array.from(value) }));
+
+  const files = { created: 0, open: 0 };
+  const create = (): ReturnType<typeof realSyncScratch.create> => {
+    const file = realSyncScratch.create();
+    files.created++;
+    files.open++;
+    return { ...file, close() { files.open--; file.close(); } };
+  };
+  const anonymizedOf = (some: typeof items): typeof items => Array.from(
+    anonymized({ items: some, inodeCount: 1, maxSeq: 0 }, new Uint8Array(32), { create }).items,
+    ({ key, seq, value }) => ({ key: Uint8Array.from(key), seq, value: Uint8Array.from(value) }));
+
+  // Each piece begins with a whole xattr, and is sorted in memory.
+  const starts = items.flatMap(({ key }, i) => (key[24] === 0 ? i : [])).filter((_, i) => i % 1000 === 0);
+  const wanted = starts.flatMap((start, i) => anonymizedOf(items.slice(start, starts[i + 1])))
+    .sort((a, b) => compareKeys(viewOf(a.key), 0, viewOf(b.key), 0));
+  t.strictSame([wanted.length, files.created], [items.length, 0]);
+
+  t.ok(isDeepStrictEqual(anonymizedOf(items), wanted), 'the same items, in key order');
+  t.strictSame(files, { created: 2, open: 0 });
 });
 
 t.test('replacements of names', async (t) => {

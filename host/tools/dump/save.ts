@@ -18,6 +18,7 @@ import type { SuperBlock } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
+import { realSyncScratch } from '../../env/scratch.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { newBlock } from '../../disk/block.js';
 import { ReplayedView } from '../../server/sync_log_view.js';
@@ -31,8 +32,9 @@ import { randomFsid, randomUuid } from '../mkfs.js';
 import { dataSuperBlock } from '../prepare_empty_data_device.js';
 import { configuredSlots, slotArray } from '../../disk/quorum_slots.js';
 import { readOnlyDevice } from '../../disk/read_only.js';
-import { anonymousStage } from '../rewrite/anonymous.js';
-import { quorumBlocks, rebuild, superBlockOf } from '../rewrite/rewrite.js';
+import { anonymized } from '../rewrite/anonymous.js';
+import { quorumBlocks, superBlockOf, writeVolume } from '../rewrite/rewrite.js';
+import { openSource } from '../rewrite/source.js';
 import { checkIsMeta, readOfflineSuper, uuidText } from '../../disk/super.js';
 import { snapshotDevice } from '../snapshot.js';
 import type { DumpHead } from './head.js';
@@ -64,7 +66,7 @@ export interface DumpOptions {
   /** Set if the device is a held commit, whose free blocks are still being written. */
   held?: { hasLateMounts: boolean };
   random: Random;
-  /** Replace names and values (rebuild/anonymous.ts). */
+  /** Replace names and values (rewrite/anonymous.ts). */
   anonymous?: boolean;
   /** Verify the blocks, but not the items in them. Not for anonymous dumps. */
   skipsCheck?: boolean;
@@ -195,7 +197,8 @@ async function dumpAnonymous(meta: Device, sb: SuperBlock, report: CheckReport,
   };
   await writer.add(RECORD.head, 0, encodeHead(head));
   let written = 0;
-  const { sb: built } = await rebuild(meta, sb, {
+  const source = anonymized(openSource(meta, sb), random.bytes(KEY_BYTES), realSyncScratch);
+  const { sb: built } = await writeVolume(source, sb, {
     write: (blkno, block) => {
       written++;
       opts.onProgress?.('dumping', written, Math.max(written, blocks));
@@ -203,7 +206,7 @@ async function dumpAnonymous(meta: Device, sb: SuperBlock, report: CheckReport,
     },
   }, {
     totalMetaBlocks: sb.totalMetaBlocks, totalDataBlocks: sb.totalDataBlocks, random, identity,
-    stages: [anonymousStage(random.bytes(KEY_BYTES))], keepFaults: true,
+    keepFaults: true,
   });
   for (const [blkno, block] of quorumBlocks(identity.fsid)) {
     await writer.add(RECORD.small, blkno, block);

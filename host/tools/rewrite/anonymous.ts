@@ -9,28 +9,30 @@
  * Everything derived from a name is recomputed, so the volume stays as consistent as it was.
  * Numbers are kept: inodes, owners, sizes, times, positions.
  *
- * Entries and xattrs are sorted by name hash, so those of one inode are collected and re-sorted, at
- * about 100 bytes per entry of the largest directory. Keeping their order would leak the names,
- * because the hash contains bits of the name in order (format.md 3.4).
+ * Entries and xattrs are sorted by name hash, so those of one inode are collected and re-sorted, in
+ * a scratch file if they are many. Keeping their order would leak the names, because the hash
+ * contains bits of the name in order (format.md 3.4).
  */
 import {
   DIRENT_TYPE, Dirent, FS_ZONE, LINK_BACKREF_TYPE, READDIR_TYPE, SYMLINK_TYPE, XATTR_TYPE, Xattr,
 } from '../../core/format.js';
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { direntNameHash } from '../../core/hash.js';
+import type { SyncScratch } from '../../env/scratch.js';
 import { viewOf } from '../../util/bytes.js';
-import { KEY_BYTES, compareKeys, num, setNum, typeOf, zoneOf } from '../check/keys.js';
-import { MemoryBudget } from '../check/memory.js';
-import { Blobs, Table } from '../check/table.js';
+import { KEY_BYTES, bytesAt, compareKeys, num, setNum, typeOf, zoneOf } from '../check/keys.js';
 import { parseTags } from '../check/xattr.js';
 import { Renamer } from './names.js';
-import type { MakeStage, Stage } from './rewrite.js';
+import { Runs } from './runs.js';
+import type { Source } from './source.js';
 import type { Item } from './tree.js';
 
 const X = 'x'.charCodeAt(0);
 const SLASH = '/'.charCodeAt(0);
 const TAG_CHARS = 5;
-const WHAT = 'the entries of one directory';
+const MEMORY_ITEMS_MAX = 8192;
+/** A record of the sort: key 32 | seq 8 | value. */
+const RECORD_VALUE = KEY_BYTES + 8;
 /** Names defined by the kernel and its modules. */
 const WELL_KNOWN = new Set(['security.capability', 'security.selinux', 'security.ima',
   'security.evm']);
@@ -38,27 +40,48 @@ const ACLS = new Set(['system.posix_acl_access', 'system.posix_acl_default']);
 /** Xattrs are searched by name across the volume, so they share one replacement scope. */
 const EVERYWHERE = 0;
 
-/** Collects items in any order and emits them in key order. */
+/** Collects the items of one inode and type, and emits them in key order. */
 class Sorter {
-  private readonly memory = new MemoryBudget();
-  /** Seq 8 | position of the value 8 | key 32. */
-  private readonly rows = new Table(16 + KEY_BYTES, this.memory, WHAT);
-  private readonly values = new Blobs(this.memory, WHAT);
+  private readonly items: { item: Item; key: DataView }[] = [];
+  private runs: Runs | null = null;
 
-  add({ key, seq, value }: Item): void {
-    this.rows.bytes(this.rows.push(seq, this.values.add(value))).set(key, 16);
+  constructor(private readonly scratch: Pick<SyncScratch, 'create'>) {}
+
+  /** The parts of an xattr must come in their order. */
+  add(item: Item): void {
+    if (this.items.push({ item, key: viewOf(item.key) }) === MEMORY_ITEMS_MAX) this.spill();
   }
 
-  flush(next: (item: Item) => void): void {
-    const { rows, values } = this;
-    if (rows.length === 0) return;
-    for (const row of rows.sorted((a, ao, b, bo) => compareKeys(a, ao + 16, b, bo + 16))) {
-      next({
-        key: rows.bytes(row).subarray(16), seq: rows.get(row), value: values.get(rows.get(row, 8)),
-      });
+  *drain(): Generator<Item> {
+    if (this.runs === null) {
+      const sorted = this.items.splice(0).sort((a, b) => compareKeys(a.key, 0, b.key, 0));
+      for (const { item } of sorted) yield item;
+      return;
     }
-    rows.length = 0;
-    values.clear();
+
+    for (const merge = this.spill().merge(); merge.current !== undefined; merge.advance()) {
+      const { bytes, view, at, end } = merge.current;
+      yield { key: bytesAt(view, at, KEY_BYTES), seq: view.getFloat64(at + KEY_BYTES, true),
+        value: bytes.subarray(at + RECORD_VALUE, end) };
+    }
+    this.close();
+  }
+
+  close(): void {
+    this.runs?.close();
+    this.runs = null;
+  }
+
+  private spill(): Runs {
+    const runs = this.runs ??= new Runs(() => this.scratch.create());
+    for (const { item: { key, seq, value }, key: k } of this.items.splice(0)) {
+      const record = Buffer.allocUnsafe(RECORD_VALUE + value.length);
+      record.set(key);
+      record.writeDoubleLE(seq, KEY_BYTES);
+      record.set(value, RECORD_VALUE);
+      runs.add(k.getUint32(12, true), k.getUint32(8, true), num(k, 16), record, 0, record.length);
+    }
+    return runs;
   }
 }
 
@@ -76,8 +99,7 @@ function freePart(name: string): [from: number, to: number] {
   return [from, Math.max(from, to)];
 }
 
-class Anonymizer implements Stage {
-  private readonly sorter = new Sorter();
+class Anonymizer {
   /** The inode and type of the items in the sorter. */
   private group = '';
   /** The current multi-part xattr, and the new hash of its name. */
@@ -85,27 +107,32 @@ class Anonymizer implements Stage {
   private xattrHash = 0;
   private keepsValue = false;
 
-  constructor(private readonly names: Renamer, private readonly next: (item: Item) => void) {}
+  constructor(private readonly names: Renamer, private readonly sorter: Sorter) {}
 
-  put(item: Item): void {
+  *all(items: Iterable<Item>): Generator<Item> {
+    try {
+      for (const item of items) yield* this.put(item);
+      yield* this.sorter.drain();
+    } finally {
+      this.sorter.close();
+    }
+  }
+
+  private *put(item: Item): Generator<Item> {
     const k = viewOf(item.key);
     const type = zoneOf(k, 0) === FS_ZONE ? typeOf(k, 0) : -1;
     const group = `${num(k, 0)}.${type}`;
     if (group !== this.group) {
-      this.end();
+      yield* this.sorter.drain();
       this.group = group;
       this.xattrId = -1;
     }
     if (type === DIRENT_TYPE) this.sorter.add(this.entry(item, num(k, 0)));
     else if (type === XATTR_TYPE) this.sorter.add(this.xattr(item));
-    else if (type === READDIR_TYPE) this.next(this.entry(item, num(k, 0)));
-    else if (type === LINK_BACKREF_TYPE) this.next(this.entry(item, num(k, 8)));
-    else if (type === SYMLINK_TYPE) this.next(target(item));
-    else this.next(item);
-  }
-
-  end(): void {
-    this.sorter.flush(this.next);
+    else if (type === READDIR_TYPE) yield this.entry(item, num(k, 0));
+    else if (type === LINK_BACKREF_TYPE) yield this.entry(item, num(k, 8));
+    else if (type === SYMLINK_TYPE) yield target(item);
+    else yield item;
   }
 
   /** One of the three items of a link in directory `dir`. */
@@ -158,6 +185,8 @@ function target(item: Item): Item {
 }
 
 /** @param key 32 random bytes */
-export function anonymousStage(key: Uint8Array): MakeStage {
-  return (next) => new Anonymizer(new Renamer(key), next);
+export function anonymized(source: Source, key: Uint8Array, scratch: Pick<SyncScratch, 'create'>):
+Source {
+  const anonymizer = new Anonymizer(new Renamer(key), new Sorter(scratch));
+  return { ...source, items: anonymizer.all(source.items) };
 }

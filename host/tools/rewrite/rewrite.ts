@@ -2,9 +2,9 @@
  * Rebuilds a volume from the items of another: the same files in compact trees, on devices that may
  * have different sizes.
  *
- *   source ─▶ stages (offline, anonymous) ─▶ fs tree
- *                                         ├▶ search entries
- *                                         └▶ data blocks in use ─▶ free space
+ *   source ─▶ stages (offline) ─▶ fs tree
+ *                              ├▶ search entries
+ *                              └▶ data blocks in use ─▶ free space
  *
  * Log tree items end up in the fs tree, crashed mounts are dropped, and no work is pending. This is
  * the state that the original would have after recovery, merging and unmounting. Memory does not

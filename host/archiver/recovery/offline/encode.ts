@@ -1,5 +1,5 @@
 /**
- * Turns a catalogue line into two records of `spill/runs.ts`: its head (`head.ts`), and its *body*.
+ * Turns a catalogue line into two records of `runs.ts`: its head (`head.ts`), and its *body*.
  *
  *   body   the items of the inode in key order, except for entries and backrefs
  *   item   key 32 | length of the value u16 | value
@@ -30,7 +30,7 @@ import type { Contents } from '../../restore/contents.js';
 import { holesOf } from '../../restore/contents.js';
 import { pinOwnerOf } from '../../restore/recovered_pins.js';
 import { UNFINISHED_MODE } from '../../restore/tree.js';
-import { RunBuffer } from '../../spill/runs.js';
+import { RunBuffer } from '../../../tools/rewrite/runs.js';
 import { typeOf } from '../../volume/file_type.js';
 import { BLOCK_BYTES } from '../../volume/volume.js';
 import { KIND, putHead, putTombstone } from './head.js';

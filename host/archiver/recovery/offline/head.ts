@@ -1,6 +1,6 @@
 /**
  * The *head* of a catalogue line: what the plan needs to know about an inode, as a record of
- * `spill/runs.ts`. Its keys are the inode number and the age of the line.
+ * `rewrite/runs.ts`. Its keys are the inode number and the age of the line.
  *
  *   head        fixed fields | segments | references | pin owners | links
  *   segment     container u64 | at f64 | length f64        those of the current record
@@ -15,7 +15,7 @@ import { fingerprint, fnv1a32 } from '../../../core/hash.js';
 import { dtOfMode } from '../../../tools/check/dir.js';
 import { setNum } from '../../../tools/check/keys.js';
 import type { InodeLine, Link } from '../../catalogue/line.js';
-import type { RunBuffer, RunRecord } from '../../spill/runs.js';
+import type { RunBuffer, RunRecord } from '../../../tools/rewrite/runs.js';
 import type { Segment } from '../../state/record.js';
 
 /**

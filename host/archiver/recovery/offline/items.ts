@@ -16,7 +16,7 @@ import { KEY_BYTES, KEY_TYPE, bytesAt, copyKey, makeKey, newKey, num }
   from '../../../tools/check/keys.js';
 import type { Item } from '../../../tools/rewrite/tree.js';
 import { viewOf } from '../../../util/bytes.js';
-import type { Merge, RunRecord } from '../../spill/runs.js';
+import type { Merge, RunRecord } from '../../../tools/rewrite/runs.js';
 import { ITEM_VALUE, setProject } from './encode.js';
 import { ENTRY, LINK, dirOfLink, firstLink, isDirectory, nextLink } from './head.js';
 import type { OfflinePlan } from './plan.js';

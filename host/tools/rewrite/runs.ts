@@ -1,6 +1,6 @@
 /**
- * An external merge sort of binary records. Unlike `sorter.ts` it is synchronous, as the source of
- * `writeVolume` must be, and allocates nothing per record.
+ * An external merge sort of binary records. It is synchronous, as the source of `writeVolume` must
+ * be, and allocates nothing per record.
  *
  *   record   first key f64 | second key f64 | third key f64 | total length u32 | payload
  *
