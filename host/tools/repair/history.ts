@@ -8,21 +8,24 @@
  * Versions from trees and torn leaves are live: each is the current one of its tree. Copies may be
  * of any age, and recover.ts uses them only where live items confirm them.
  *
- * An inode can have millions of entries or xattrs. Outside the ranges of the bad blocks, nothing
- * restores or replaces them, so no entries and only the first xattrs are kept there.
+ * An inode can have millions of entries or xattrs. Outside the area of the bad blocks (area.ts),
+ * nothing restores or replaces them, so no entries and only the first xattrs are kept there. In the
+ * range of a log tree's leaf, a further xattr of the fs tree is kept if it has another version.
  */
-import { BLOCK_LG_SIZE, BLOCK_MAGIC_BLOOM, DATA_EXTENT_TYPE, DIRENT_TYPE, FS_ZONE,
+import { BLOCK_LG_SIZE, BLOCK_MAGIC_BLOOM, DATA_EXTENT_TYPE, DIRENT_TYPE, Dirent, FS_ZONE,
   INODE_INDEX_META_SEQ_TYPE, INODE_INDEX_ZONE, INODE_TYPE, QUOTA_ZONE, READDIR_TYPE, XATTR_TYPE }
   from '../../core/format.js';
 import { viewOf } from '../../util/bytes.js';
 import { refOf } from '../check/blocks.js';
-import { ITEM_FLAGS, ITEM_KEY, ITEM_VAL_LEN } from '../check/btree.js';
+import { ITEM_FLAGS, ITEM_KEY, ITEM_SEQ, ITEM_VAL_LEN } from '../check/btree.js';
 import { itemTree, leafChains } from '../check/forest.js';
 import { itemProblem } from '../check/items.js';
 import { lockStart, newKey, num, typeOf, zoneOf } from '../check/keys.js';
 import { bloomHas } from '../check/logs.js';
 import type { LogTree } from '../check/logs.js';
 import { XattrIds } from '../check/table.js';
+import { Area } from './area.js';
+import type { BadRange } from './area.js';
 import { RangeSet, inodesIn, rangeOfChild, rangesOf } from './gaps.js';
 import type { Gap } from './gaps.js';
 import { extentOf } from './inode.js';
@@ -74,6 +77,8 @@ export class History {
   readonly copies: Copy[] = [];
   /** The ids of the xattrs, also of deleted ones, whose items `shown` and `live` omit. */
   omittedXattrs: XattrIds | undefined;
+  /** Some of those are in the range of a log tree's leaf, which may have replaced them. */
+  omitsSuspectXattrs = false;
 
   constructor(readonly ino: number) {}
 }
@@ -85,12 +90,10 @@ function keepNewest(map: Map<Id, Live>, item: Live): void {
 export class Evidence {
   readonly gaps: RangeSet<Id, Gap>;
   readonly histories = new Map<number, History>();
-  /** The ranges of the bad blocks, and the inodes in them. */
-  private readonly area: RangeSet<Id>;
-  private readonly inos: RangeSet<number>;
+  private readonly area: Area;
   private readonly blooms = new Map<LogTree, DataView | null>();
 
-  constructor(private readonly trees: Trees, survey: Survey) {
+  constructor(private readonly trees: Trees, private readonly survey: Survey) {
     const gaps = [...trees.gaps];
     const torn: Live[] = [];
     for (const { child, log } of survey.badLeaves) {
@@ -106,21 +109,28 @@ export class Evidence {
       for (const item of leaf?.items ?? []) torn.push({ ...item, log, isTorn: true });
     }
     this.gaps = new RangeSet<Id, Gap>(gaps);
-    const area = [...trees.gaps.map((g): IdRange => [g.first, g.last]),
-      ...survey.badLeaves.map(({ child }) => rangeOfChild(child))];
-    this.area = rangesOf(area);
-    this.inos = rangesOf(area.map(inodesIn).filter(([first, last]) => first <= last));
-    if (this.inos.all.length === 0 && !this.area.overlaps(...QUOTA_RULES)) return;
+    this.area = new Area(this.badRanges(torn), (log, id) => this.mayHave(log, id));
+    if (!this.area.hasInodes && !this.area.overlaps(...QUOTA_RULES)) return;
+
     this.readTrees();
+    this.readOmitted([...torn.map(({ id }) => id),
+      ...gaps.flatMap(({ first, seq }) => (seq === undefined ? [] : first))]);
     for (const item of torn) this.addLive(item);
     if (gaps.some((g) => g.last >= QUOTA_RULES[0])) {
       this.readCopies(new Set(survey.badLeaves.map(({ child }) => child.ref.blkno)));
     }
+    this.readOmitted([...this.histories.values()].filter((h) => h.omitsSuspectXattrs)
+      .flatMap((h) => h.copies.flatMap((c) => c.items.map(({ id }) => id))));
   }
 
   /** The gaps in which a version of an item may be missing. */
   gapsAt(id: Id): Gap[] {
     return this.gaps.overlapping([id, id]).filter((g) => g.mayLack?.(id) !== false);
+  }
+
+  /** Whether an item of an inode may be missing. If so, the inode's live items are in a history. */
+  mayLack(id: Id): boolean {
+    return this.area.covers(firstOfId(id)) && this.gapsAt(id).length > 0;
   }
 
   /** False if the bloom filter shows that a log tree has no item under the lock of a key. */
@@ -145,6 +155,22 @@ export class Evidence {
       });
   }
 
+  private badRanges(torn: readonly Live[]): BadRange<Id>[] {
+    const { survey, trees } = this;
+    const ofLeaves = survey.badLeaves.map(({ child, log }) => {
+      const [first, last] = rangeOfChild(child);
+      return { first, last, log };
+    });
+
+    // Roots from a scan can be older than the last commit.
+    const trustsBlooms = trees.scannedAtSeq === null
+      && !survey.report.findings.some(({ id }) => id === 'CHK_BLOOM')
+      && torn.every(({ id, log }) =>
+        log === null || zoneOfId(id) !== FS_ZONE || this.mayHave(log, id));
+    return [...trees.gaps, ...ofLeaves]
+      .map(({ first, last, log }) => ({ first, last, log: trustsBlooms ? log : null }));
+  }
+
   private historyOf(ino: number): History {
     let history = this.histories.get(ino);
     if (history === undefined) this.histories.set(ino, history = new History(ino));
@@ -158,38 +184,70 @@ export class Evidence {
     const zone = zoneOf(v, k);
     if (zone !== FS_ZONE && zone !== INODE_INDEX_ZONE && zone !== QUOTA_ZONE) return -1;
     const ino = zone === QUOTA_ZONE ? NO_INODE : num(v, zone === FS_ZONE ? k : k + 16);
-    if (zone !== QUOTA_ZONE && (ino === NO_INODE || !this.inos.overlaps(ino))) return -1;
+    if (zone !== QUOTA_ZONE && (ino === NO_INODE || !this.area.covers(ino))) return -1;
     const problem = itemProblem(v, k, v.getUint16(o + ITEM_VAL_LEN, true),
       v.getUint8(o + ITEM_FLAGS) !== 0, this.trees.sb.fmtVers);
     return problem === null ? ino : -1;
   }
 
-  /** Directories can be huge, so their entries are kept only in the range of a bad block. */
-  private isNeeded(id: Id): boolean {
+  /** Directories can be huge, so an entry is kept only if a bad block can have held it. */
+  private isNeeded({ id, value }: Version): boolean {
     const type = typeOfId(id);
-    return (type !== DIRENT_TYPE && type !== READDIR_TYPE) || this.area.overlaps(id);
+    if (type !== DIRENT_TYPE && type !== READDIR_TYPE) return true;
+    if (value === null || value.length < Dirent.size) return this.area.overlaps(id);
+    return this.area.coversEntry(id, num(viewOf(value), 0));
   }
 
-  /** Records only the id of an xattr far from the damage, if its inode has many items. */
-  private omitXattr(id: Id): boolean {
+  /** Records only the id of an xattr that no bad block has lost, if its inode has many items. */
+  private omitXattr({ id, log }: Live): boolean {
     const h = this.histories.get(firstOfId(id));
     if (h === undefined || h.live.size < KEPT_XATTR_ITEMS || typeOfId(id) !== XATTR_TYPE
-        || h.live.has(id) || this.area.overlaps(id)) return false;
+        || h.live.has(id)) return false;
 
+    if (this.area.overlaps(id)) {
+      const isOfFsTree = log === null && this.trees.leaves.length === 0;
+      if (!isOfFsTree || this.area.overlapsWide(id)) return false;
+      h.omitsSuspectXattrs = true;
+    }
     h.omittedXattrs ??= new XattrIds(this.trees.memory);
     h.omittedXattrs.add(thirdOfId(id));
     return true;
   }
 
-  /** Whether an old leaf has only xattrs of one inode, and none of them in a bad block's range. */
-  private hasOnlyDistantXattrs([first, last]: IdRange): boolean {
+  /** Adds the versions in the fs tree of those items that `omitXattr` has left out. */
+  private readOmitted(ids: readonly Id[]): void {
+    const omitted = rangesOf(ids.filter((id) => typeOfId(id) === XATTR_TYPE
+      && this.histories.get(firstOfId(id))?.omitsSuspectXattrs === true).map((id) => [id, id]));
+    if (omitted.all.length === 0) return;
+
+    const ctx = this.trees.context({ wanted: (child) => omitted.overlaps(...rangeOfChild(child)) });
+    for (const c = itemTree(ctx, null); c.next();) {
+      const item = { ...versionAt(c.view, c.item), log: null, isTorn: false };
+      if (!omitted.overlaps(item.id) || this.ownerAt(c.view, c.item) === -1) continue;
+
+      const h = this.historyOf(firstOfId(item.id));
+      keepNewest(h.live, item);
+      keepNewest(h.shown, item);
+    }
+  }
+
+  /** Whether an old leaf has only xattrs of one inode, and no bad block can have held them. */
+  private hasOnlyDistantXattrs({ span, order, view }: Found): boolean {
+    const [first, last] = span;
     const [from, to] = typeRange(FS_ZONE, firstOfId(first), XATTR_TYPE);
-    return from <= first && last <= to && !this.area.overlaps(first, last);
+    if (first < from || last > to) return false;
+    if (!this.area.overlaps(first, last)) return true;
+
+    // A merged version fills a gap of a log tree only if that has exactly its seq.
+    return !this.area.overlapsWide(first, last)
+      && this.gaps.overlapping(span).every(({ seq }) => seq === undefined)
+      && order.every((o) => num(view, o + ITEM_SEQ) <= this.survey.most.fsSeq);
   }
 
   private hasWanted(range: IdRange): boolean {
     const [first, last] = inodesIn(range);
-    return range[0] <= QUOTA_RULES[1] || (first <= last && this.inos.overlaps(first, last));
+    if (range[0] <= QUOTA_RULES[1]) return true;
+    return first <= last && this.area.overlapsInodes(first, last);
   }
 
   private readTrees(): void {
@@ -212,13 +270,13 @@ export class Evidence {
   private addLive(item: Live): void {
     const { id } = item;
     const zone = zoneOfId(id);
-    if (zone === INODE_INDEX_ZONE && this.inos.overlaps(thirdOfId(id))) {
+    if (zone === INODE_INDEX_ZONE && this.area.covers(thirdOfId(id))) {
       const h = this.historyOf(thirdOfId(id));
       keepNewest(h.index, item);
       h.changedBy.add(item.log);
       this.noteReplaced(h, item);
-    } else if (zone === QUOTA_ZONE || (zone === FS_ZONE && this.isNeeded(id))) {
-      if (this.omitXattr(id)) return;
+    } else if (zone === QUOTA_ZONE || (zone === FS_ZONE && this.isNeeded(item))) {
+      if (this.omitXattr(item)) return;
       const h = this.historyOf(firstOfId(id));
       keepNewest(h.live, item);
       if (!item.isTorn) keepNewest(h.shown, item);
@@ -244,7 +302,7 @@ export class Evidence {
     for (const found of trees.scanner.blocks(trees.sb.totalMetaBlocks, isWanted)) {
       if (found.level > 0 && found.zone <= FS_ZONE) lineage.addParent(found);
       if (!found.isItemLeaf || !this.hasWanted(found.span)) continue;
-      if (this.hasOnlyDistantXattrs(found.span)) continue;
+      if (this.hasOnlyDistantXattrs(found)) continue;
       const added = this.addCopy(found);
       if (added === null) continue;
       trees.scanner.pinned.add(found.ref.blkno);
@@ -265,7 +323,7 @@ export class Evidence {
     const copies = new Map<History, Copy>();
     for (const o of offsets) {
       const item = versionAt(v, o);
-      if (item.seq > this.trees.sb.seq || !this.isNeeded(item.id)) continue;
+      if (item.seq > this.trees.sb.seq || !this.isNeeded(item)) continue;
       const h = this.historyOf(this.ownerAt(v, o));
       if (zoneOfId(item.id) === INODE_INDEX_ZONE) {
         this.noteReplaced(h, item);

@@ -47,7 +47,7 @@ function applyDeletions(h: History, suspicion: Suspicion): void {
 }
 
 export class Links {
-  /** The links that stay, by inode. Complete for the inodes in the gaps. */
+  /** The links that stay, by inode. Complete for the inodes that have a history. */
   readonly kept = new Map<number, Link[]>();
   private readonly certain = new Set<Link>();
 
@@ -105,6 +105,6 @@ export class Links {
       return this.suspicion.isSuspect(h, item) ? 'suspect' : 'certain';
     }
     if (isShown) return 'certain';
-    return this.evidence.gapsAt(id).length > 0 ? 'unknown' : 'absent';
+    return this.evidence.mayLack(id) ? 'unknown' : 'absent';
   }
 }

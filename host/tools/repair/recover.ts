@@ -278,6 +278,10 @@ export class InodeRecovery {
     const [first, last] = typeRange(FS_ZONE, ino, XATTR_TYPE);
     const gaps = this.gaps.filter((g) => g.seq === undefined && g.first <= last && g.last >= first);
     if (gaps.length === 0) return;
+    if (this.h.omitsSuspectXattrs && (this.merged()?.seq ?? 0) < provenSeq) {
+      plan.doubtXattrs(ino, () => true);
+    }
+
     // Ids are handed out in sequence and never again, so those since a snapshot can be counted.
     const merged = gaps.some((g) => g.log === null) ? null : inodeOf(this.merged());
     const since = Math.max(merged?.nextXattrId ?? 0,

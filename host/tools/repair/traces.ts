@@ -79,7 +79,7 @@ export function nameTraces(plan: Plan, survey: Survey, evidence: Evidence, links
   const isWanted = (ino: number): boolean => isNameless(ino) && (isLoss(ino)
     || (lacking.length > 0 && ino > ROOT_INO && ino < trees.sb.nextIno && !plan.deleted.has(ino)
       && evidence.histories.get(ino)?.live.has(inodeId(ino)) !== true
-      && evidence.gapsAt(inodeId(ino)).length > 0));
+      && evidence.mayLack(inodeId(ino))));
   const inos = new Set<number>();
   const found: Link[] = [];
   /** Inodes with a trace in a leaf that no lost change can have replaced. */
