@@ -71,7 +71,9 @@ export interface Searched {
 export class PartLines {
   /** Of regular files, newest first. `name` is JSON text, or null if it needs decoding. */
   readonly files: { ino: number; name: string | null; text: string }[] = [];
-  private readonly directories = new Map<number, string | InodeLine | null>();
+  /** The last line of each directory. */
+  readonly directoryTexts = new Map<number, string>();
+  private readonly directories = new Map<number, InodeLine | null>();
 
   /** @throws BAD_CATALOGUE */
   constructor(part: PartContents) {
@@ -80,22 +82,20 @@ export class PartLines {
         const [, ino, mode, name = null] = HEAD.exec(text) ?? [];
         const type = typeOf({ mode: Number(mode) });
         if (type === 'file') this.files.push({ ino: Number(ino), name, text });
-        else if (type === 'directory') this.directories.set(Number(ino), text);
+        else if (type === 'directory') this.directoryTexts.set(Number(ino), text);
       }
     }
     this.files.reverse();
   }
 
   hasDirectory(ino: number): boolean {
-    return this.directories.has(ino);
+    return this.directoryTexts.has(ino);
   }
 
   directory(ino: number): InodeLine | null {
-    const found = this.directories.get(ino) ?? null;
-    if (typeof found !== 'string') return found;
-    const inode = decoded(found);
-    this.directories.set(ino, inode);
-    return inode;
+    const text = this.directoryTexts.get(ino);
+    if (text !== undefined && !this.directories.has(ino)) this.directories.set(ino, decoded(text));
+    return this.directories.get(ino) ?? null;
   }
 
   /** The `permissionsOf` the directories above a file that not every user can enter. */
@@ -118,7 +118,7 @@ export class PartLines {
     const names: string[] = [];
     for (let at: Link | undefined = link; at !== undefined; at = this.directory(at.dir)?.links[0]) {
       // Concurrent renames can leave a cycle.
-      if (names.push(at.name.toString('latin1')) > this.directories.size + 1) break;
+      if (names.push(at.name.toString('latin1')) > this.directoryTexts.size + 1) break;
       if (at.dir === ROOT_INO) return names.reverse().join('/');
     }
     return null;
@@ -135,7 +135,7 @@ export function decoded(text: string): InodeLine | null {
   }
 }
 
-function linesOf(part: PartContents, { number }: ListedPart, warn: SearchOptions['warn']):
+export function linesOf(part: PartContents, { number }: ListedPart, warn: SearchOptions['warn']):
 PartLines | null {
   try {
     return new PartLines(part);
@@ -146,7 +146,7 @@ PartLines | null {
   }
 }
 
-const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
+export const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
 
 class Search<W extends Wanted> {
   readonly open: Set<W>;

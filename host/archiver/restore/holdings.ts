@@ -17,11 +17,14 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { Gate, groupBy } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
+import { componentsOf } from '../catalogue/ledger_lines.js';
 import type { Rows } from '../spill/rows.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
-import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
+import {
+  containerOfKey, containerTimeMs, isReadable, ledgerPath, storedOf,
+} from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
 import { addMarks, hasPurgedMember, isPurged, outlivesPurge } from '../state/purge_marks.js';
 import type { FileRecord, Segment } from '../state/record.js';
@@ -443,7 +446,10 @@ export class Holdings {
       !c.isSearched && (c.copies.length === 0 || unnamedOf(c).length > 0));
     if (wanted.length === 0) return;
     const { store, search } = this.recovery;
-    const { found } = await findLedgers(store, wanted.map((c) => c.id), search);
+    const ids = wanted.map((c) => c.id);
+    await using excerpt =
+      await this.recovery.excerptIfFaster({ paths: ids.map((id) => componentsOf(ledgerPath(id))) });
+    const { found } = await findLedgers(excerpt?.store ?? store, ids, search);
     for (const c of wanted) {
       c.isSearched = true;
       const { wants = [], copies = [], purged } = found.get(c.id)?.ledger ?? {};

@@ -14,7 +14,7 @@ import { ARCHIVE, DIR, FILE, ROOT, deleted, idOf, keyOf, line } from '../catalog
 import { memoryScratch } from '../catalogue/oracle.js';
 import type { StoredObject } from '../memory_target.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
-import { Archive, EAGER_INDEX, archived } from './archive.js';
+import { Archive, EAGER_INDEX, archived, file, findings } from './archive.js';
 
 /** Part N has the file `fN`; `f1` is deleted in the last one. */
 async function archiveOf(t: Test, parts = 8, isFarCold = false): Promise<Archive> {
@@ -42,6 +42,36 @@ t.test('restore reads the index and the recent parts', async (t) => {
   t.strictSame(a.tables(a.far).map((key) => a.far.objects.get(key)?.state), ['warm']);
   await a.restore('/');
   t.equal(a.partsRead.length, 9, 'the root is read from the catalogue itself');
+});
+
+t.test('the lost files of a rebuild cost no pass with the index, and one without', async (t) => {
+  const a = new Archive(t);
+  const names = Array.from({ length: 30 }, (_, i) => `f${10 + i}`);
+  const segments = await a.pack([a.near, a.far], ...names);
+  const plain = Array.from({ length: 600 }, (_, i) => line(1000 + i, FILE, [[1, `p${i}`]]));
+  const directory = line(5, DIR, [[1, 'd']]);
+  a.part([directory, ...segments.map((segment, i) => archived(10 + i, [[5, `f${10 + i}`]], segment))]);
+  a.part([]);
+
+  // Saves by rename have replaced the files, so only the parts before the base have their copies.
+  for (const id of a.ledgers.keys()) a.unwritten.add(id);
+  const unwritten = { ctime: 9_000_000_000n, crtime: 9_000_000_000n };
+  a.part([directory, ...plain, ...names.map((name, i) => file(50 + i, [[5, name]], 9, 9, [], unwritten))],
+    { base: 3 });
+
+  const outcome = async (searchFiles: number): Promise<unknown[]> => {
+    const rebuilt = await a.rebuild({ effects: { tuning: { searchFiles } } });
+    const reads = a.partsRead.filter((key) => key === keyOf(1)).length;
+    return [reads, findings(rebuilt), [...rebuilt.leaves.values()].flatMap((leaf) =>
+      leaf.contents?.record.segments ?? [])];
+  };
+  const found = [names.map((name) => `d/${name} older not_copied`), segments];
+  t.strictSame(await outcome(100), [1, ...found], 'one batch');
+  t.strictSame(await outcome(2), [1, ...found], '15 batches');
+  t.strictSame(await outcome(1), [2, ...found], 'two groups of batches');
+
+  await a.index();
+  t.strictSame(await outcome(2), [0, ...found], 'with the index');
 });
 
 t.test('a small or new catalogue gets no index', async (t) => {

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import t from 'tap';
 import { firstCompleteAfter, selectHead } from '../../../host/archiver/catalogue/chain.js';
+import type { Wanted } from '../../../host/archiver/catalogue/earlier.js';
 import { decoded, findEarlier } from '../../../host/archiver/catalogue/earlier.js';
 import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
@@ -15,6 +16,7 @@ import { eventsIn } from '../../../host/archiver/catalogue/removal.js';
 import type { Entry, Namespace } from '../../../host/archiver/catalogue/snapshot.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
 import { History } from '../../../host/archiver/catalogue/history.js';
+import { excerptForSearch } from '../../../host/archiver/restore/search_excerpt.js';
 import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { decodePath } from '../../../host/env/os/path_bytes.js';
@@ -204,6 +206,54 @@ onEachSample('the search for earlier versions offers each copy that a snapshot h
   assert.deepEqual([...missed], []);
   return files.length;
 });
+
+/** Every line that the search offers, in order. */
+async function offersIn(lineage: Lineage, file: Wanted): Promise<unknown[]> {
+  const offers: unknown[] = [];
+  const searched = await findEarlier(lineage, [file], OPTIONS, (_, earlier) => {
+    offers.push({ ...earlier, part: earlier.part.position });
+    return false;
+  });
+  return [...offers, searched];
+}
+
+onEachSample('the search for earlier versions is offered the same by its excerpts', async (s) => {
+  const files: Wanted[] = [];
+  for (const snapshot of s.snapshots.filter((_, i) => i % 5 === 4)) {
+    for (const { inode, name, path } of await walkOf(snapshot)) {
+      if (inode.mode !== FILE) continue;
+
+      const dir = (await snapshot.lookup(path.slice(0, -1)))?.inode.ino ?? 1;
+      const text = Buffer.from(path.map((each) => each.toString('latin1')).join('/'), 'latin1');
+      // Each of the three keys must suffice.
+      files.push([
+        { inode: { ...inode, links: [] }, path: null },
+        { inode: { ino: 9999, crtime: 0n, links: [{ dir, name }] }, path: null },
+        { inode: { ino: 9999, crtime: 0n, links: [{ dir: 9998, name }] }, path: text },
+      ][files.length % 3] as Wanted);
+    }
+  }
+
+  let count = 0;
+  const compare = async (batches: number): Promise<void> => {
+    await using recovery = await s.a.open({});
+    for (const file of files) {
+      await using excerpt = await excerptForSearch(recovery, async function* () { yield file; }, batches);
+      assert.ok(excerpt !== null);
+      const offers = await offersIn(recovery.history, file);
+      assert.deepEqual(await offersIn(recovery.history.readFrom(excerpt.store), file), offers);
+      count += offers.length - 1;
+    }
+  };
+  await compare(2);
+  await s.a.index();
+  await compare(1).finally(() => {
+    for (const target of [s.a.near, s.a.far]) {
+      for (const key of s.a.tables(target)) target.objects.delete(key);
+    }
+  });
+  return count;
+}, 10);
 
 // A symlink needs no copy, so the snapshots alone decide which of its versions can be restored.
 onEachSample('versions lists the symlinks of the snapshots without gaps', async (s) => {

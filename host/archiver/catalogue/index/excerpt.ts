@@ -8,7 +8,7 @@
  * come from the index. Parts that no table has are read and sorted into a temporary one.
  *
  * Invariants
- *   - an inode has all its lines in the excerpt, in their order, or none
+ *   - an inode has all its lines in the excerpt, in their order, or none; except with `filtered`
  *   - a part that is not listed is absent. One that is listed with another size than the index
  *     knows is read, and a part that could not be read fails in the same way in the excerpt.
  */
@@ -18,6 +18,7 @@ import { ledgerPath } from '../../state/ledger.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
+import type { Link } from '../line.js';
 import { ROOT_INO } from '../line.js';
 import type { PartContents } from '../part.js';
 import { decodeBase } from '../part.js';
@@ -30,7 +31,7 @@ import { readEach } from '../replay.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {
-  TableBuilder, linesPrefix, namesPrefix, parseLineRecord, parseNameRecord, scanShare,
+  TableBuilder, asIndexed, linesPrefix, namesPrefix, parseLineRecord, parseNameRecord, scanShare,
 } from './records.js';
 import type { IndexedPart, Table } from './table.js';
 import { TableWriter } from './table.js';
@@ -62,6 +63,8 @@ export interface ExcerptOptions {
   /** Further inodes, and directories whose entries are wanted. Both may be read more than once. */
   inodes?: Iterable<number>;
   entriesOf?: Iterable<number>;
+  /** Further inodes: all that ever had one of these directory entries. */
+  entries?: () => AsyncIterable<Link>;
   /**
    * Include the directories that were ever above an inode, also outside the paths, and the state
    * directory, which identifies the volume.
@@ -171,10 +174,14 @@ class Search {
     }
   }
 
-  async selectByNumber({ inodes = [], entriesOf = [] }: ExcerptOptions): Promise<void> {
+  async selectByNumber({ inodes = [], entriesOf = [], entries }: ExcerptOptions): Promise<void> {
     for (const ino of inodes) this.select(ino);
     for await (const dirs of inBatches(entriesOf, BATCH_KEYS)) {
       await this.selectNames(dirs.map((dir) => namesPrefix(dir)), () => undefined);
+    }
+    for await (const links of inBatches(entries?.() ?? [], BATCH_KEYS)) {
+      const prefixes = new Set(links.map(({ dir, name }) => namesPrefix(dir, name)));
+      await this.selectNames([...prefixes], () => undefined);
     }
   }
 
@@ -291,6 +298,29 @@ export class Excerpt implements AsyncDisposable {
       await Excerpt.from(store, o, [], Infinity);
   }
 
+  /** Reads each part once, and keeps the lines that `select` returns. @throws CATALOGUE_FORMAT */
+  static async filtered(store: PartStore, o: Pick<ExcerptOptions, 'scratch' | 'progress'>,
+    select: (contents: PartContents, listed: ListedPart) => Iterable<string>): Promise<Excerpt> {
+    const excerpt = new Excerpt(store, { ...o, paths: [], withTrees: false });
+    const { indexed, lines, ranges } = excerpt;
+    try {
+      for await (const { listed, contents } of excerpt.unindexedParts()) {
+        const start = lines.size;
+        for (const line of select(contents, listed)) {
+          // A line keeps its whole block in memory.
+          if (lines.add(Buffer.from(line).toString())) await lines.flush();
+        }
+        ranges.set(listed.id, [start, lines.size]);
+        indexed.set(listed.id, asIndexed(contents));
+      }
+      await lines.flush();
+      return excerpt;
+    } catch (e) {
+      await excerpt[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
   /** Another excerpt with further paths, but not their trees. Null if this one has them all. */
   async widened(more: () => AsyncIterable<Path>): Promise<Excerpt | null> {
     const { whole, o } = this;
@@ -365,10 +395,9 @@ export class Excerpt implements AsyncDisposable {
     }
   }
 
-  /** Makes a table of the parts that the index lacks. */
-  private async indexOthers(writer: TableWriter): Promise<Share> {
+  /** Reads the parts that the index lacks, and remembers their failures. */
+  private async *unindexedParts(): AsyncGenerator<{ listed: ListedPart; contents: PartContents }> {
     const { whole, o } = this;
-    await using builder = new TableBuilder(o.scratch, SORT_CHARS);
     const unindexed = whole.parts.filter(({ id }) => !this.indexed.has(id));
     const others = readEach(whole, unindexed, {
       onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
@@ -376,8 +405,15 @@ export class Excerpt implements AsyncDisposable {
     });
     for await (const { listed, failures, contents } of others) {
       this.failures.set(listed.id, failures);
-      await builder.add(contents);
+      yield { listed, contents };
     }
+  }
+
+  /** Makes a table of the parts that the index lacks. */
+  private async indexOthers(writer: TableWriter): Promise<Share> {
+    const { whole, o } = this;
+    await using builder = new TableBuilder(o.scratch, SORT_CHARS);
+    for await (const { contents } of this.unindexedParts()) await builder.add(contents);
 
     const table = await builder.finish(whole.archive, writer);
     for (const part of table.parts) this.indexed.set(part.id, part);

@@ -71,6 +71,13 @@ function recordsOfLine(text: string, part: string, position: number): string[] |
   return records;
 }
 
+/** Before any of its lines is counted. */
+export function asIndexed({ header, size }: PartContents): IndexedPart {
+  const { id, previous, deferred } = header;
+  return { id, previous, ...encodeBase(header), ...deferred && { deferred }, size, lines: 0,
+    flawed: false };
+}
+
 /** Sorts the records of parts in scratch space. */
 export class TableBuilder implements AsyncDisposable {
   readonly parts: IndexedPart[] = [];
@@ -88,14 +95,12 @@ export class TableBuilder implements AsyncDisposable {
   }
 
   async add(part: PartContents): Promise<void> {
-    const { id, previous, deferred } = part.header;
-    const indexed = { id, previous, ...encodeBase(part.header), ...deferred && { deferred },
-      size: part.size, lines: 0, flawed: false };
+    const indexed = asIndexed(part);
     this.parts.push(indexed);
     try {
       for (const lines of part.batches()) {
         for (const line of lines) {
-          const records = recordsOfLine(line, id, indexed.lines++);
+          const records = recordsOfLine(line, indexed.id, indexed.lines++);
           indexed.flawed ||= records === null;
           for (const record of records ?? []) {
             this.chars += record.length;
