@@ -3,6 +3,7 @@
  * every field of every inode, in the totals and ledgers, and in the report.
  *
  * `offline/catalogue.ts` generates the catalogues, and `offline/judge.ts` compares the volumes.
+ * `offline/mutants.ts` alters each field, which the judge must notice.
  */
 import t from 'tap';
 import { skipUnlessNightly } from '../lib/mounted.js';
