@@ -23,13 +23,21 @@ t.test('an unwritten volume gets the parts that have appeared since', { skip }, 
 
 t.test('a written file that has lost its last copy since is reported', { skip }, async (t) => {
   passes(t, String.raw`
-    create; ls /backup/near/c >early
-    echo late >$DIR/late; ln $DIR/late $DIR/private/also; archive; lose_host
+    TARGETS="$TARGETS --target /backup/second"; create; ls /backup/near/c >early
+    echo late >$DIR/late; ln $DIR/late $DIR/private/also; archive
+    late=$(ls /backup/near/c | grep -vxFf early)
+
+    # The other copy is readable, but has a gap in place of that file.
+    ledger=$(find $DIR/.scoutfs-archive/containers -name $(cut -d. -f1 <<<$late))
+    name=scoutfs.hide.arc.copy.near2:c/$late
+    setfattr -n $name $ledger \
+      -v "$(getfattr --only-values -n $name $ledger | sed 's/"gaps":\[\]/"gaps":[[0,4096]]/')"
+    scoutfs archive copy $DIR/empty; lose_host
 
     : >out; scoutfs recover --yes --no-dump $KIT $NEW $DIR >out 2>&1 </dev/null &
     until grep -qE '^\[[0-9/]+\] Mount it' out; do kill -0 $!; sleep 0.01; done
     kill -9 $!; wait $! || :
-    rm /backup/near/c/$(ls /backup/near/c | grep -vxFf early)
+    rm /backup/near/c/$late
 
     recover 4 --yes --no-dump $KIT $NEW $DIR
     for name in late private/also; do reports "^loss: $name: no good copy .* is missing"; done

@@ -91,6 +91,9 @@ const isSame = (a: ObjectId, b: ObjectId): boolean => a.target === b.target && a
 const unnamedOf = (c: Container): Listed[] =>
   c.listed.filter((o) => !c.copies.some((copy) => isSame(copy, o)));
 
+const hasAllOf = (copy: Copy, other: Copy): boolean => copy.gaps.every(([start, bytes]) =>
+  other.gaps.some(([from, length]) => from <= start && start + bytes <= from + length));
+
 /** A copy of the same bytes in another object. `verified` makes the agent read it soon. */
 const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
   ({ ...copy, target, key, cold, verified: 0, bad: null, old: null });
@@ -153,10 +156,11 @@ export class Holdings {
       c.copies.some((copy) => copy.gaps.length === 0 && this.ofCopy(c, copy, 0) === REACHABLE);
   }
 
-  /** Whether a container has a `reachable` copy, whatever its gaps. It also calls `onTwins`. */
-  async hasCopy(id: bigint): Promise<boolean> {
+  /** Whether a `reachable` copy has all that any copy of a container has. It calls `onTwins`. */
+  async hasFullestCopy(id: bigint): Promise<boolean> {
     const c = await this.container(id);
-    return c.copies.some((copy) => this.ofCopy(c, copy, 0) === REACHABLE);
+    return c.copies.some((copy) => this.ofCopy(c, copy, 0) === REACHABLE &&
+      c.copies.every((other) => hasAllOf(copy, other)));
   }
 
   /** The time of the record's purge mark; null if it has none. */

@@ -4,7 +4,7 @@
  *
  * Invariants
  *   - it can be repeated
- *   - it reads the written inodes only if some referenced container has no reachable copy
+ *   - it reads the written inodes only if data of some referenced container is out of reach
  */
 import { mapAhead } from '../../../util/async.js';
 import type { Holdings } from '../../restore/holdings.js';
@@ -68,7 +68,7 @@ Promise<void> {
 
   let lacksCopy = false;
   for await (const id of referencedContainers(volume)) {
-    if (!await holdings.hasCopy(id)) lacksCopy = true;
+    if (!await holdings.hasFullestCopy(id)) lacksCopy = true;
   }
   if (lacksCopy) await reportUnreachable(rebuilding, seq);
 
