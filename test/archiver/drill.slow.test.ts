@@ -97,6 +97,7 @@ async function drill(before: World, after = before, o: Options = {}): Promise<Dr
       kit, report, atMs, kitPath: 'KIT', mount: '/mnt', dir: '/mnt', notes: [],
       withHost: ({ err }, use) => use(hostOf(effects, err)),
       recoveryEffects: () => effects,
+      removeVolume: async () => undefined,
       async createVolume(recovery, archive) {
         const { unreadable } = await verifyDumps(recovery, archive.dumps.slice(-1));
         for (const { reason } of unreadable) report.add('failure', reason);

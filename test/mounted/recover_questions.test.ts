@@ -184,7 +184,8 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     }
     is_clean() {
       cat out; ls /var/lib/scoutfs; grep '/[.]recover/' /proc/mounts || :
-      [ "$(ls -I health /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
+      [ "$(ls -I health -I dump-schedule /var/lib/scoutfs)" = dumps ]
+      [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
     }
     interrupt TERM; is_clean
     interrupt KILL; recover 0 --drill $KIT; is_clean`);

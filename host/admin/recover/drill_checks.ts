@@ -41,7 +41,9 @@ export interface DrillRun extends Site {
   planEffects?: PlanEffects;
   /** With the kit's keys. */
   recoveryEffects(): RecoveryEffects;
-  /** Replaces the site's volume with the one that a recovery would create on two blank devices. */
+  /** Removes the volume of an earlier attempt, if there is one. */
+  removeVolume(): Promise<void>;
+  /** Gives the site the volume that a recovery would create on two blank devices. */
   createVolume(recovery: Recovery, archive: ArchiveFacts): Promise<DrillVolume>;
   print(line: string): void;
   /** Whether a signal has begun to remove the volume. */
@@ -92,6 +94,7 @@ Promise<ArchiveFacts> {
 /** @param listing from before the catalogue is frozen, so that no dump knows a later part */
 async function createVolume(run: DrillRun, frozen: FrozenCatalogue, listing: Listing):
 Promise<DrillVolume> {
+  await run.removeVolume();
   await using recovery = await openTargets(run, frozen);
   const archive = await examine(run, recovery);
   const dumps = archive.dumps.filter(({ name }) => listing.dumpNames.includes(name));
