@@ -68,9 +68,10 @@ void t.test('the usual procedures return every file, and archive new work', asyn
   }
 });
 
+const inosOf = ({ volume: { cluster } }: World): string[] =>
+  userFiles(cluster).map(({ path, node }) => `${path} ${node.ino}`).sort();
+
 void t.test('a second disaster follows the offline route before a new base', async (t) => {
-  const inosOf = ({ volume: { cluster } }: World): string[] =>
-    userFiles(cluster).map(({ path, node }) => `${path} ${node.ino}`).sort();
   const original = await newExplorer().runSequence('archived', []);
   const first = await newExplorer().runSequence('archived', ['recover-offline']);
   t.strictSame(inosOf(first), inosOf(original), 'the files have kept their inode numbers');
@@ -85,6 +86,17 @@ void t.test('a second disaster follows the offline route before a new base', asy
     t.equal(volume.recovering, null, `${sequence}: it has ended`);
     t.equal(volume.tree.get('thesis'), 'thesis.1', `${sequence}: it has the first files`);
   }
+});
+
+void t.test('the offline route follows a disaster in the middle of a base', async (t) => {
+  const original = await newExplorer().runSequence('archived', []);
+  const explorer = newExplorer();
+  const world = await explorer.runSequence('archived',
+    ['recover-offline', 'begin-base', 'recover-offline']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.equal(world.status, 0);
+  t.strictSame(inosOf(world), inosOf(original), 'the files have kept their inode numbers');
 });
 
 void t.test('a discard gives up only the files that it lists', async (t) => {

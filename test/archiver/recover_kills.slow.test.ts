@@ -8,6 +8,7 @@ import { nightly } from '../lib/mounted.js';
 import { rollBack } from './forks/devices.js';
 import { Explorer } from './forks/explore.js';
 import { listsPath, treeText } from './forks/observe.js';
+import { storePolicy, writeKit } from './forks/product.js';
 import { beginRecovery, continueRecovery } from './forks/recover.js';
 import { startWorld } from './forks/starts.js';
 import { runAgent } from './forks/steps.js';
@@ -46,6 +47,8 @@ const RECOVERIES: readonly [
 ][] = [
   ['a rebuild', 'archived', 'recover-no-dump', 0, NEWEST],
   ['the offline route', 'archived', 'recover-offline', 0, NEWEST],
+  ['the offline route in the middle of a base', 'archived',
+    'recover-offline,begin-base,recover-offline', 0, NEWEST],
   ['a rebuild of an earlier time', 'archived', 'recover-at', 0, PAST],
   ['a dump on two blank devices', 'archived', 'recover-both', 0, NEWEST],
   ['a dump from before a new key', 'rekeyed', 'recover-both', 0, NEWEST],
@@ -91,4 +94,43 @@ void t.test('the report has a file whose name looks like advice', async (t) => {
 
   t.ok(await beginRecovery(world, { lost: 'none', rollback: 'keep-state' }));
   t.ok(listsPath(await continueRecovery(world), name));
+});
+
+const NEW_VOLUME = { lost: 'both', rollback: null, ignoresDump: true } as const;
+
+void t.test('later parts appear between the format and the rebuild', async (t) => {
+  const world = (await startWorld('lagging')).next();
+  t.ok(await beginRecovery(world, NEW_VOLUME));
+  world.regainTargets();
+
+  const { status, report } = await continueRecovery(world);
+  t.strictSame([status, report.filter((line) => !line.startsWith('note: '))], [0, []]);
+  t.ok(world.mount.lookup('thesis'), 'it has a file of the later parts');
+});
+
+void t.test('the planned part is lost between the format and the rebuild', async (t) => {
+  const world = (await startWorld('lagging')).next();
+  world.regainTargets();
+  t.ok(await beginRecovery(world, NEW_VOLUME));
+  world.storage('near').isScrapped = true;
+
+  const { status, report } = await continueRecovery(world);
+  t.equal(status, 4);
+  t.match(report.join('\n'), /^loss: the catalogue of .* is no longer readable, so the volume/m);
+  t.notMatch(report.join('\n'), /^failure|may have been deleted/m);
+});
+
+void t.test('a file that a roll-forward cannot get from a lost target', async (t) => {
+  const world = (await startWorld('archived')).next();
+  world.kit = { ...world.kit, copies: ['near'] };
+  await storePolicy(world);
+  await writeKit(world);
+  await write(world, 'single');
+  await runAgent(world);
+  world.storage('near').isScrapped = true;
+
+  t.ok(await beginRecovery(world, { lost: 'both', rollback: null }));
+  const report = (await continueRecovery(world)).report.join('\n');
+  t.match(report, /^loss: single: the catalogue .* not the volume; .* target near is unreachable/m);
+  t.notMatch(report, /may have been deleted/);
 });

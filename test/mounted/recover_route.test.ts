@@ -3,6 +3,8 @@
  * `cli/recover_source` has every reason for a dump.
  */
 import t from 'tap';
+import { skipUnlessNightly } from '../lib/mounted.js';
+import { scoutfsWith } from '../lib/patched_program.js';
 import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const skip = skipWithoutRecoverHost();
@@ -15,6 +17,8 @@ age_dumps() {
   done
 }
 inode_numbers() { find $DIR -name .scoutfs-archive -prune -o -printf '%i %P\n' | sort; }
+# The new file gets a copy, but the command dies before it can report that.
+begin_base() { echo new >$DIR/new; exits 137 ${scoutfsWith('begin_base')} archive copy $DIR/new; }
 `;
 
 t.test('the catalogue is preferred only to an older dump', { skip }, async (t) => {
@@ -25,6 +29,10 @@ t.test('the catalogue is preferred only to an older dump', { skip }, async (t) =
     age_dumps
     recover 0 -n --dump /scratch/latest.dump $KIT $NEW $DIR; says 'Load the dump'
     recover 0 --drill $KIT; says 'Route: from the catalogue, offline'; omits 'Rolled forward'
+
+    : >out; ${scoutfsWith('slow_plan')} recover --drill $KIT >out 2>&1 &
+    until grep -q dividing out; do kill -0 $!; sleep 0.05; done
+    kill -TERM $!; status=0; wait $! || status=$?; cat out; [ $status = 143 ]
 
     # Only a dump has the slots of a cluster.
     scoutfs change-quorum-config -F -Q 0,10.0.0.1,7000 -Q 1,10.0.0.2,7000 /dev/meta
@@ -37,8 +45,26 @@ t.test('the catalogue is preferred only to an older dump', { skip }, async (t) =
     recover 3 $KIT $NEW $DIR; says 'Estimated duration'; says 'cursors become invalid'
     reports '^note: Route: from the catalogue, offline, because .* older dump'
     inode_numbers | diff numbers -
-    same_files`);
+
+    # A second disaster, in the middle of the new base.
+    begin_base; lose_host; blank newmeta newdata
+    recover 3 --no-dump $KIT $NEW $DIR; says 'Route: from the catalogue, offline'
+    inode_numbers | diff numbers -
+    same_files; works /dev/newmeta /dev/newdata`);
 });
+
+t.test('a dump from the middle of the new base has the files that were copied meanwhile',
+  { skip: skipUnlessNightly() || skip }, async (t) => {
+    passes(t, String.raw`${HELPERS}
+      create; lose_host; recover 3 --no-dump $KIT $NEW $DIR
+      begin_base; scoutfs archive ls $DIR/new | grep -w copied
+      scoutfs dump-metadata -q --online --upload /dev/newmeta /scratch/latest.dump
+      lose_host; blank newmeta newdata
+
+      recover 3 $KIT $NEW $DIR; says 'Route: from the dump, because it may have changes'
+      start_agent; [ $(timeout 60 cat $DIR/new) = new ]; stop_agent
+      works /dev/newmeta /dev/newdata`);
+  });
 
 t.test("a dump from before the first catalogue part gets the root's attributes", { skip }, async (t) => {
   passes(t, String.raw`

@@ -98,6 +98,17 @@ export function runOnce(world: World): Promise<Outcome> {
   });
 }
 
+/** The first parts of a base that has many, as an agent writes them. */
+export function beginBase(world: World): Promise<Outcome> {
+  return runProcess(world, 'run, until the middle of a base', async (effects) => {
+    const catalogue = { limits: { inodes: 2 } };
+    await using ctx = await Context.open({ ...effects, catalogue }, { mode: 'command' });
+
+    for (let nr = 0; nr < 2; nr++) await ctx.catalogue.write();
+    return 0;
+  });
+}
+
 export function release(world: World, path: string): Promise<Outcome> {
   return withArchive(world, `release ${path}`, async (ctx) => {
     const files = [{ path, ino: world.mount.find(path).ino }];

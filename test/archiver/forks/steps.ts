@@ -54,6 +54,11 @@ async function runDaemon(world: World): Promise<void> {
   await noteRestorable(world);
 }
 
+async function beginBase(world: World): Promise<void> {
+  await checkRoutine(world, await product.beginBase(world));
+  world.volume.hasBase = false;
+}
+
 async function purge(world: World): Promise<void> {
   const version = world.volume.tree.get(SECRET) as string;
   remove(world, SECRET);
@@ -206,6 +211,10 @@ export const STEPS: Readonly<Record<string, Step>> = {
 
   'agent': { run: runAgent },
   'daemon': { run: runDaemon },
+  'begin-base': {
+    applies: (world) => isFinished(world) && world.volume.hasBase === undefined,
+    run: beginBase,
+  },
   'change': { applies: isFinished, run: changeFiles },
   // Two steps in one, so that short sequences reach histories with new work.
   'work': {

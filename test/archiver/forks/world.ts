@@ -63,7 +63,7 @@ export interface Volume {
   uncheckedPutBack: readonly string[];
   /** A user has changed it, or it has written to a target. */
   isUsed: boolean;
-  /** It, or the volume of its dump, has written a catalogue part. Here one part is a whole base. */
+  /** It, or the volume of its dump, has written a base. False in the middle of the first one. */
   hasBase?: boolean;
   /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
   editedKit: Kit | null;

@@ -3,6 +3,7 @@
  * and $LATEST is a time after the last change.
  */
 import { META_BLOCK_BYTES } from '../../lib/image_faults.js';
+import { scoutfsWith } from '../../lib/patched_program.js';
 import { DIR } from './shell.js';
 
 export interface Recovery {
@@ -77,6 +78,16 @@ export const VARIANTS: readonly Variant[] = [
     name: 'offline, twice before a new base',
     of: OFFLINE.name,
     disturbance: 'exits 4 $RECOVER; start; stop; blank meta data; lose_host',
+    then: [],
+  },
+  {
+    ...OFFLINE,
+    name: 'offline, again in the middle of the new base',
+    of: OFFLINE.name,
+    disturbance: `exits 4 $RECOVER; start
+      exits 137 ${scoutfsWith('begin_base')} archive run --once -p $DIR
+      stop; blank meta data; lose_host
+      prints '${OFFLINE.plan}' $RECOVER --dry-run`,
     then: [],
   },
 ];

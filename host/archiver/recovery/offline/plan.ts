@@ -22,14 +22,13 @@ import { num, setNum } from '../../../tools/check/keys.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import { bytesText } from '../../../util/text.js';
 import type { Chain } from '../../catalogue/chain.js';
-import { readChain } from '../../catalogue/chain.js';
+import { readChain, selectHead } from '../../catalogue/chain.js';
 import { InoBitmap, InoSet, InoSetBuilder } from '../../catalogue/ino_set.js';
 import { firstUnissuedIno } from '../../catalogue/issued_inos.js';
 import { ledgerIn } from '../../catalogue/ledger_lines.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 import { Part } from '../../catalogue/part.js';
 import type { Snapshot } from '../../catalogue/snapshot.js';
-import { inHistoryOrder } from '../../catalogue/tips.js';
 import { Holdings } from '../../restore/holdings.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { LOST_AND_FOUND } from '../../restore/steps.js';
@@ -145,16 +144,19 @@ export class OfflinePlan {
    */
   static async make(recovery: Recovery, o: PlanOptions):
   Promise<{ plan: OfflinePlan; snapshot: Snapshot } | null> {
-    const { atMs, store, tips } = recovery;
-    const headId = inHistoryOrder(store.parts).at(-1)?.id;
-    if (atMs !== undefined || headId === undefined) return null;
+    const { atMs, store, tips, warn } = recovery;
+    if (atMs !== undefined) return null;
+
+    // Later parts can belong to the unfinished base of a recovered volume, which no rebuild reads.
+    const { head: { id: headId }, gaps } = await selectHead(store, { warn });
+    if (gaps.length > 0) return null;
     if ((await tips.openFor(await tips.originOf(headId), headId)).length > 0) return null;
 
     const plan = new OfflinePlan(recovery, o);
     let snapshot: Snapshot | null = null;
     try {
-      const chain = await plan.encodeParts();
-      if (chain?.head.id === headId) snapshot = await plan.divide(chain);
+      const chain = await plan.encodeParts(headId);
+      if (chain !== null) snapshot = await plan.divide(chain);
       return snapshot && { plan, snapshot };
     } finally {
       if (snapshot === null) plan.close();
@@ -166,7 +168,7 @@ export class OfflinePlan {
   }
 
   /** @returns null if the chain has a flaw */
-  private async encodeParts(): Promise<Chain | null> {
+  private async encodeParts(headId: string): Promise<Chain | null> {
     const { store, warn, progress } = this.recovery;
     const freeBytes = await this.o.scratch.freeBytes();
     let neededBytes = 0;
@@ -184,7 +186,7 @@ export class OfflinePlan {
 
     let readBytes = 0;
     let chainBytes = 0;
-    const chain = await readChain(store, { warn }, async (part, done, total) => {
+    const chain = await readChain(store, { headId, warn }, async (part, done, total) => {
       assert(part instanceof Part, 'the plan reads whole parts');
       const { id, base } = part.header;
       chainBytes ||= store.parts.filter(({ number }) => number >= (base ?? 0))
