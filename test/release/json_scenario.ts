@@ -248,6 +248,8 @@ function conflictCommands(r: Recorder): void {
   r.json('archive diff', before, r.mnt);
   flipBit(r.data, 'in-conflict');
   r.json('archive verify', '--online');
+  sh("mkdir source; : >source/$'absent\\xff'; : >source/conflict", r.dir);
+  r.json('archive verify', '--source', r.path('source'), r.mnt);
   r.json('archive status');
   r.json('archive resolve', r.file('conflict'), '--keep', 'disk');
   r.json('archive run', '--once');

@@ -40,7 +40,7 @@ export async function isDirectory(path: string): Promise<boolean> {
   return (await unless(stat(encodePath(path)), 'ENOENT', 'ENOTDIR'))?.isDirectory() ?? false;
 }
 
-class RealFile extends ArchiveFile implements TreeFile {
+export class RealFile extends ArchiveFile implements TreeFile {
   /** The directory in which it was opened with the mode `path`. */
   parent?: RealFile;
 
@@ -82,7 +82,7 @@ class RealFile extends ArchiveFile implements TreeFile {
     return extents;
   }
 
-  async reopen(): Promise<TreeFile> {
+  async reopen(): Promise<RealFile> {
     const path = pathOfFd(this.fd);
     const flags = O_RDONLY | OPEN_OFFLINE;
     // With O_NOATIME the agents do not take the file for used. Only its owner and root may set it.
@@ -122,7 +122,7 @@ export class Directory implements TreeDirectory {
     return await Directory.open(this.pathOf(name), this.root, O_NOFOLLOW);
   }
 
-  async openEntry(name: Buffer): Promise<TreeFile> {
+  async openEntry(name: Buffer): Promise<RealFile> {
     const fd = await open(this.pathOf(name), O_PATH | O_NOFOLLOW);
     return Object.assign(new RealFile(realSyscalls, fd, '', 'path'), { parent: this.file });
   }

@@ -12,6 +12,7 @@ import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { archiveCommand, messageOf, showBytes, withArchive, withProgress } from './session.js';
 import { runVerifyOnline } from './verify_online.js';
+import { runVerifySource } from './verify_source.js';
 
 /** 1 means that a copy or a file is bad. */
 const CANNOT_RUN_STATUS = 2;
@@ -105,9 +106,17 @@ export const verifyCommand = archiveCommand({
   name: 'verify',
   args: ['[TARGET|PATH...]'],
   description: 'Read all copies, or those of one target, and mark bad ones for repair',
-  options: [{ long: 'online',
-    description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' }],
+  options: [
+    { long: 'online',
+      description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' },
+    { long: 'source', value: 'SOURCE',
+      description: 'Check that the archive of the directory PATH has every file of SOURCE' },
+  ],
   failureStatus: CANNOT_RUN_STATUS,
   printsAdvice: true,
-  run: (args, io) => (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io),
+  run: (args, io) => {
+    const source = args.value('source');
+    if (source !== undefined) return runVerifySource(args, io, source);
+    return (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io);
+  },
 });

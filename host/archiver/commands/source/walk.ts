@@ -1,0 +1,131 @@
+/**
+ * Walks a source tree, and finds the inode that has the same path in the volume.
+ *
+ * Invariants
+ *   - it follows no symlink, and opens only directories
+ *   - a directory comes after its entries, and stays open until the caller passes it to `finish`
+ *   - memory depends on the depth of the tree, not on the size of a directory, unless the mount
+ *     cannot look up a name by inode number
+ */
+import { pathText } from '../../../env/os/path_bytes.js';
+import type { Directory } from '../../restore/directory.js';
+import { unless } from '../../restore/directory.js';
+import type { TreeStat } from '../../restore/tree.js';
+import type { Context } from '../../store/context.js';
+import type { Inode, PosixStat } from '../../volume/volume.js';
+import type { Result, SourceEntry } from './outcome.js';
+import {
+  CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, sourceError, sourceInVolume, unreadable,
+} from './outcome.js';
+
+/** A listing is cheaper than a lookup for each name. It is used up to these bytes of names. */
+const LISTED_BYTES_MAX = 256 << 10;
+const SLASH = Buffer.from('/');
+const TOP = Buffer.from('.');
+
+/** An entry that both sides have, and that is no directory in the source. */
+export interface Pair {
+  path: Buffer;
+  ino: bigint;
+  parent: Directory;
+  name: Buffer;
+}
+
+export type Step = Pair | SourceEntry & { finished?: Directory };
+
+export class SourceWalk implements AsyncDisposable {
+  private readonly open = new Set<Directory>();
+
+  constructor(private readonly ctx: Context, private readonly volumeDev: bigint) {}
+
+  /** Takes over `source`. */
+  async *directory(source: Directory, ino: bigint, path: Buffer = TOP): AsyncGenerator<Step> {
+    this.open.add(source);
+    let result: Result;
+    try {
+      result = yield* this.entries(source, ino, path);
+    } catch (e) {
+      result = unreadable(e);
+    }
+    yield { path, ino, finished: source, ...result };
+  }
+
+  /**
+   * A file that is compared with itself would be staged, and erasing the source would delete it.
+   * Another mount of the volume has its own device number, but the same inode and ctime.
+   */
+  checkIsOutside(path: Buffer, source: TreeStat, ino: bigint, own: PosixStat): void {
+    const isItself = source.ino === ino && source.ctimeNs === own.ctimeNs;
+    if (isItself || source.dev === this.volumeDev) throw sourceInVolume(pathText(path));
+  }
+
+  async finish(source: Directory): Promise<void> {
+    this.open.delete(source);
+    await source[Symbol.asyncDispose]();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const source of this.open) await this.finish(source);
+  }
+
+  private async *entries(source: Directory, ino: bigint, path: Buffer):
+  AsyncGenerator<Step, Result> {
+    await using own = await this.ctx.volume.open(ino);
+    if (own === null) return MISSING;
+    if (own.posix.type !== 'directory') return OTHER_TYPE;
+
+    const before = await source.file.inode().catch(sourceError);
+    this.checkIsOutside(path, before, ino, own.posix);
+
+    const lookUp = this.lookUpIn(own);
+    for await (const { name, type } of listing(source)) {
+      const below = path === TOP ? Buffer.from(name) : Buffer.concat([path, SLASH, name]);
+      const child = await lookUp(name);
+      if (child === null) {
+        yield { path: below, ino: 0n, ...MISSING };
+        continue;
+      }
+
+      const pair = { path: below, ino: child, parent: source, name: below.subarray(-name.length) };
+      if (type === 'directory' || type === 'unknown') yield* this.descend(pair);
+      else yield pair;
+    }
+
+    // A listing can skip an entry that is renamed meanwhile.
+    const after = await source.file.inode().catch(sourceError);
+    return after.ctimeNs === before.ctimeNs ? { outcome: 'same' } : CHANGED_IN_SOURCE;
+  }
+
+  private async *descend(pair: Pair): AsyncGenerator<Step> {
+    const { path, ino, parent, name } = pair;
+    const source = await unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP')
+      .catch(sourceError).catch(unreadable);
+
+    if (source === null) yield pair;
+    else if ('outcome' in source) yield { path, ino, ...source };
+    else yield* this.directory(source, ino, path);
+  }
+
+  private lookUpIn(dir: Inode): (name: Buffer) => Promise<bigint | null> {
+    const isLarge = dir.posix.size > LISTED_BYTES_MAX;
+    let inos: Map<string, bigint> | undefined;
+    return async (name) => {
+      const found = isLarge ? await this.ctx.volume.lookUp?.(dir.ino, name) : undefined;
+      if (found !== undefined) return found;
+
+      if (inos === undefined) {
+        inos = new Map();
+        for await (const entry of dir.entries()) inos.set(entry.name.toString('latin1'), entry.ino);
+      }
+      return inos.get(name.toString('latin1')) ?? null;
+    };
+  }
+}
+
+async function* listing({ file }: Directory): AsyncGenerator<{ name: Buffer; type: string }> {
+  try {
+    yield* file.entries();
+  } catch (e) {
+    sourceError(e);
+  }
+}

@@ -1,0 +1,75 @@
+/**
+ * `scoutfs archive verify --source SOURCE DIR`: reads the tree that DIR was copied from, and
+ * compares it with the SHA-256 of the archived copies. Status 0 permits erasing SOURCE.
+ */
+import * as fs from 'node:fs';
+import { Directory, SourceComparison } from '../../archiver.js';
+import { encodePath, quotedPath } from '../../env/os/path_bytes.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerror } from '../../observe/strerror.js';
+import { printable } from '../../util/text.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
+import { paceOutput } from '../crash.js';
+import { bytesJson } from '../mounted.js';
+import { FileArguments } from './files.js';
+import { amountText, withArchive, withProgress } from './session.js';
+
+function cannotOpen(path: Buffer): (e: unknown) => never {
+  return (e) => {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `cannot open ${quotedPath(path)}: ${strerror(errno)}`);
+  };
+}
+
+export function runVerifySource(args: Args, io: CommandIo, sourceText: string): Promise<number> {
+  if (args.flag('online')) throw new UsageError('give either --online or --source');
+  if (args.rest().length !== 1) {
+    throw new UsageError('give the one directory of the volume that SOURCE was copied to');
+  }
+  const named = new FileArguments(args, io, 'verify');
+  const [sourcePath, dirPath] = [encodePath(sourceText), encodePath(named.paths[0] ?? '')];
+
+  return withArchive(args, io, async (ctx, volume) => {
+    const dir = await fs.promises.stat(dirPath, { bigint: true }).catch(cannotOpen(dirPath));
+    if (!dir.isDirectory() || dir.dev !== volume.root.dev) {
+      throw errnoError('ENOTDIR', `${quotedPath(dirPath)} is not a directory of the volume`);
+    }
+    await using source = await Directory.open(sourcePath).catch(cannotOpen(sourcePath));
+
+    const counts =
+      { same: 0, differs: 0, changed: 0, missing: 0, unarchived: 0, exempt: 0, unreadable: 0 };
+    const amount = { files: 0, bytes: 0 };
+    const comparison = new SourceComparison(ctx, dir, ({ path, outcome, reason, file }) => {
+      counts[outcome]++;
+      if (outcome !== 'same') {
+        const line = `${outcome.padEnd(10)} ${quotedPath(path)}`;
+        io.out(reason === undefined ? line : `${line}: ${printable(reason)}`);
+        io.result({ outcome, ...bytesJson('path', path), reason: reason ?? null });
+      } else if (file !== undefined) {
+        amount.files++;
+        amount.bytes += file.size;
+      }
+    });
+
+    const problem = await withProgress(io,
+      (progress) => { progress.count('bytes of the source read', comparison.readBytes); },
+      () => comparison.run(source, paceOutput)).catch((e: unknown) => {
+      throw ctx.stop.stopped ? errnoError('EINTR', 'the policy has changed; start again') : e;
+    });
+    await ctx.volume.sync();
+
+    const { same, ...others } = counts;
+    const passed = problem === null && Object.values(others).every((count) => count === 0);
+    if (passed && amount.files === 0) {
+      throw errnoError('ENOENT', `${quotedPath(sourcePath)} has no files; is it mounted?`);
+    }
+
+    io.out(`${same} same (${amountText(amount)}), ${
+      Object.entries(others).map(([outcome, count]) => `${count} ${outcome}`).join(', ')}`);
+    if (problem !== null) io.err(`scoutfs: archive verify: ${printable(problem)}`);
+    io.result({ passed, ...counts, ...amount, read_bytes: comparison.readBytes,
+      catalogue_error: problem });
+    return passed ? 0 : 1;
+  }, { path: named.volumePath });
+}

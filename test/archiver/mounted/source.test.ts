@@ -1,0 +1,140 @@
+/**
+ * A migration as docs/migrate.md describes it, to an encrypted bucket and to tape: the page's rsync
+ * pass, and `archive verify --source`. `archiver/source` has the faults on a simulated volume.
+ */
+import { execFile } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { parseExamples } from '../../lib/doc_examples.js';
+import type { Result } from '../../lib/mounted.js';
+import { sh, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { repoDir } from '../../lib/shared.js';
+import { KEYS } from '../codec_rig.js';
+import { MockS3 } from '../mock_s3.js';
+import { KEYS as S3_KEYS } from '../s3_rig.js';
+import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
+import { bundleProgram, cacheMarker } from '../tape/bundle.js';
+import { TapeRig } from '../tape/rig.js';
+
+const FILM_BYTES = 3 << 20;
+const skip = skipWithoutFuse() || skipWithout('rsync');
+t.setTimeout(TIMEOUT_MS);
+
+const PASS = parseExamples(fs.readFileSync(join(repoDir, 'docs/migrate.md'), 'utf8')).steps
+  .find(({ shell }) => shell.startsWith('rsync'))?.shell ?? 'false';
+
+t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
+  const rig = await SafetyRig.mounted(t);
+  const [source, dir] = [rig.path('old'), rig.file('old')];
+  const s3 = await new MockS3().start();
+  t.teardown(() => { s3.stop(); });
+  s3.pageSize = 1000;
+  const tape = await TapeRig.labelled(rig.path('tape'), { capacityBytes: 100_000_000 });
+  await bundleProgram(tape);
+
+  /** The bucket is served by this process, so a command must not block it. */
+  const archive = (...args: string[]): Promise<Result> => new Promise((resolve) => {
+    const child = execFile(process.execPath, [rig.program, 'archive', ...args], { env: rig.env },
+      (_, out, err) => { resolve({ status: child.exitCode ?? -1, out, err }); });
+  });
+  const verify = (...options: string[]): Promise<Result> =>
+    archive('verify', '--source', source, dir, ...options);
+  const inSource = (script: string): string => sh(`set -e; ${script}`, source);
+  const pass = (): string =>
+    sh(`timeout -s KILL 300 ${PASS.replace('/mnt/archive/old', dir).replace('/srv/old', source)}`);
+  const containers = (): string[] => [...s3.objects.keys()].filter((key) => key.startsWith('p/c/'));
+
+  fs.writeFileSync(rig.path('identity'), KEYS[0].identity, { mode: 0o600 });
+  rig.writePolicy({
+    cloud: `{s3: "http://127.0.0.1:${s3.port}/bucket/p", keys: ${S3_KEYS}, identity: ${
+      rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}`,
+    tape: `{command: ${tape.program}, sequential: true, compress: gzip}`,
+  });
+  t.match(await archive('init', '-p', rig.mnt, rig.policy), { status: 0 });
+  await cacheMarker(tape);
+
+  fs.mkdirSync(source);
+  inSource(`mkdir project; seq 9999 >project/table; head -c ${FILM_BYTES} /dev/urandom >film
+    ln film take; ln -s project latest; mkfifo fifo; mknod device c 1 3; : >empty; : >withdrawn
+    echo odd >"$(printf 'odd\\377\\n.')"; echo draft >thesis; touch -d @1700000000.1 thesis`);
+
+  await t.test("the page's pass mirrors the source, and stages nothing", async (t) => {
+    pass();
+    const writes = Number(rig.must('stat', '-s', 'data_version', join(dir, 'film')));
+    t.ok(writes <= FILM_BYTES / (32 << 10), `${writes} writes`);
+    t.match(await archive('copy', dir), { status: 0 });
+    t.match(await archive('release', join(dir, 'film'), join(dir, 'thesis')), { status: 0 });
+
+    // No agent runs, so a pass that reads a released file fails by the timeout.
+    inSource('rm withdrawn; mv project moved; echo final >thesis; touch -d @1700000000.9 thesis');
+    pass();
+    t.strictSame(fs.readdirSync(dir).sort(), fs.readdirSync(source).sort());
+    t.notOk(rig.isOffline('old/thesis'));
+    t.equal(fs.readFileSync(join(dir, 'thesis'), 'utf8'), 'final\n');
+    t.match(await archive('copy', dir), { status: 0 });
+  });
+
+  await t.test('an equal tree passes without a download', async (t) => {
+    tape.unload();
+    tape.resetCounters();
+    s3.requests.length = 0;
+    t.strictSame(await verify(), { status: 0, err: '', out: '11 same (6 files, 6.0 MiB), 0 differs, '
+      + '0 changed, 0 missing, 0 unarchived, 0 exempt, 0 unreadable\n' });
+
+    const ops = s3.requests.filter(({ key }) => key.startsWith('p/c/')).map(({ op }) => op);
+    t.strictSame([...new Set(ops)], ['HeadObject']);
+    t.hasStrict(tape.counters(), { loads: 0 });
+    t.ok(rig.isOffline('old/film'));
+  });
+
+  await t.test('differences are listed', async (t) => {
+    inSource(`cp -a . ../saved; cp -a film new; rm device fifo; mknod device c 1 5; mknod fifo c 0 0
+      printf X | dd of=thesis conv=notrunc status=none; touch -r ../saved/thesis thesis
+      : >"$(printf 'new\\377')"`);
+    const { status, out } = await verify();
+    t.equal(status, 1);
+    t.strictSame(out.trimEnd().split('\n').sort(), [
+      '8 same (5 files, 6.0 MiB), 1 differs, 2 changed, 2 missing, 0 unarchived, 0 exempt, 0 unreadable',
+      "changed    'device': it has another device number",
+      "changed    'fifo': it has another type",
+      "differs    'thesis'",
+      "missing    'new'",
+      "missing    'new\\xff'",
+    ]);
+
+    const lines = (await verify('--json')).out.trimEnd().split('\n').map((line) => JSON.parse(line) as object);
+    t.hasStrict(lines.pop(), { passed: false, same: 8, differs: 1, files: 5, catalogue_error: null });
+    t.equal(lines.length, 5);
+    t.strictSame(lines.find((line) => 'path_base64' in line),
+      { outcome: 'missing', path: 'new\ufffd', path_base64: 'bmV3/w==', reason: null });
+    sh(`rm -r ${source}; mv saved ${source}`, rig.dir);
+  });
+
+  await t.test('a comparison that proves nothing cannot run', async (t) => {
+    fs.mkdirSync(rig.path('unmounted'));
+    fs.mkdirSync(rig.file('other'));
+    const refusals: [args: string[], RegExp][] = [
+      [[rig.path('unmounted'), dir], /has no files; is it mounted/],
+      [[rig.file('other'), dir], /is in the volume itself/],
+      [[rig.path('absent'), dir], /cannot open '.*absent': No such file/],
+      [[source, join(dir, 'thesis')], /is not a directory of the volume/],
+      [[source, dir, '--online'], /either --online or --source/],
+      [[source], /give the one directory/],
+    ];
+    for (const [args, err] of refusals) {
+      t.match(await archive('verify', '--source', ...args), { status: 2, out: /^$/, err });
+    }
+  });
+
+  await t.test('a tape target that cannot be listed fails the comparison', async (t) => {
+    tape.deleteIndex();
+    t.match(await archive('verify', '--source', join(source, 'moved'), join(dir, 'moved')),
+      { status: 1, err: /the catalogue on tape is not up to date/ });
+  });
+
+  await t.test('a container that the bucket has lost fails its files', async (t) => {
+    s3.objects.delete(containers().sort()[0] ?? '');
+    t.match(await verify(), { status: 1, out: /^unarchived 'film': its copy on cloud is missing$/m });
+  });
+});
