@@ -17,7 +17,7 @@ import { seededRandom } from '../lib/treespace.js';
 import type { Pair } from './disk.js';
 import { contentsOf } from './oracle.js';
 import type { Contents } from './oracle.js';
-import { edited, repaired, zeroBlocks } from './scripted.js';
+import { edited, repaired, volumeAfter, zeroBlocks } from './scripted.js';
 import { pairOf } from './volumes.js';
 
 /** The inodes, their entries and the xattrs each exceed the limit on their own. */
@@ -30,6 +30,8 @@ const FIRST_FILE = 4096;
 const LAST_GROUP = 12_288;
 /** The first xattrs have values that span a leaf. */
 const LARGE = { count: 4, bytes: 60_000 };
+/** The deletions of this many xattrs fill several leaves. */
+const TOTALS = 2500;
 
 const xattrName = (i: number): string => `user.dir.${i}`;
 const names = Array.from({ length: FILES }, (_, i) => `f${i}`);
@@ -117,4 +119,21 @@ await t.test('a leaf with new values of late xattrs', async (t) => {
     zeroBlocks(...[...pair.meta.written].filter((b) => !live.includes(b) && hasNewValue(b)))(v, pair);
   }), LIMIT);
   t.strictSame(lines, ['xattrs /children']);
+});
+
+await t.test('a leaf with deletions of a removed file that had many totals', async (t) => {
+  const base = await volumeAfter(async ({ kernel }) => {
+    const ino = await kernel.writeFile(ROOT_INO, 'large', Buffer.of());
+    for (let i = 0; i < TOTALS; i++) {
+      await kernel.setxattr(ino, `scoutfs.totl.ref.1.2.${i}`, Buffer.from('5'));
+    }
+    await kernel.writeFile(ROOT_INO, 'next', Buffer.of());
+  }, ({ kernel }) => kernel.unlink(ROOT_INO, 'large'));
+  const before = await contentsOf(base.meta);
+
+  // The old leaves in free space also have xattrs whose deletions are still readable.
+  for (const leaf of logLeaves(base)) {
+    const after = await repaired(edited(base, zeroBlocks(leaf)));
+    t.strictSame(differing(before, after), [], `block ${leaf}`);
+  }
 });

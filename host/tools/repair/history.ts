@@ -214,10 +214,14 @@ export class Evidence {
     return true;
   }
 
-  /** Adds the versions in the fs tree of those items that `omitXattr` has left out. */
+  /**
+   * Adds the versions in the fs tree of those items that `omitXattr` has left out. Outside the area
+   * it also leaves out those of the log trees, so the fs tree's version may not be the current one.
+   */
   private readOmitted(ids: readonly Id[]): void {
-    const omitted = rangesOf(ids.filter((id) => typeOfId(id) === XATTR_TYPE
-      && this.histories.get(firstOfId(id))?.omitsSuspectXattrs === true).map((id) => [id, id]));
+    const isSuspect = (id: Id): boolean => typeOfId(id) === XATTR_TYPE && this.area.overlaps(id)
+      && this.histories.get(firstOfId(id))?.omitsSuspectXattrs === true;
+    const omitted = rangesOf(ids.filter(isSuspect).map((id) => [id, id]));
     if (omitted.all.length === 0) return;
 
     const ctx = this.trees.context({ wanted: (child) => omitted.overlaps(...rangeOfChild(child)) });
