@@ -17,11 +17,14 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { Gate, groupBy } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
+import { componentsOf } from '../catalogue/ledger_lines.js';
 import type { Rows } from '../spill/rows.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
-import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
+import {
+  containerOfKey, containerTimeMs, isReadable, ledgerPath, storedOf,
+} from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
 import { addMarks, hasPurgedMember, isPurged, outlivesPurge } from '../state/purge_marks.js';
 import type { FileRecord, Segment } from '../state/record.js';
@@ -88,6 +91,9 @@ const isSame = (a: ObjectId, b: ObjectId): boolean => a.target === b.target && a
 const unnamedOf = (c: Container): Listed[] =>
   c.listed.filter((o) => !c.copies.some((copy) => isSame(copy, o)));
 
+const hasAllOf = (copy: Copy, other: Copy): boolean => copy.gaps.every(([start, bytes]) =>
+  other.gaps.some(([from, length]) => from <= start && start + bytes <= from + length));
+
 /** A copy of the same bytes in another object. `verified` makes the agent read it soon. */
 const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
   ({ ...copy, target, key, cold, verified: 0, bad: null, old: null });
@@ -150,10 +156,11 @@ export class Holdings {
       c.copies.some((copy) => copy.gaps.length === 0 && this.ofCopy(c, copy, 0) === REACHABLE);
   }
 
-  /** Whether a container has a `reachable` copy, whatever its gaps. It also calls `onTwins`. */
-  async hasCopy(id: bigint): Promise<boolean> {
+  /** Whether a `reachable` copy has all that any copy of a container has. It calls `onTwins`. */
+  async hasFullestCopy(id: bigint): Promise<boolean> {
     const c = await this.container(id);
-    return c.copies.some((copy) => this.ofCopy(c, copy, 0) === REACHABLE);
+    return c.copies.some((copy) => this.ofCopy(c, copy, 0) === REACHABLE &&
+      c.copies.every((other) => hasAllOf(copy, other)));
   }
 
   /** The time of the record's purge mark; null if it has none. */
@@ -443,7 +450,10 @@ export class Holdings {
       !c.isSearched && (c.copies.length === 0 || unnamedOf(c).length > 0));
     if (wanted.length === 0) return;
     const { store, search } = this.recovery;
-    const { found } = await findLedgers(store, wanted.map((c) => c.id), search);
+    const ids = wanted.map((c) => c.id);
+    await using excerpt =
+      await this.recovery.excerptIfFaster({ paths: ids.map((id) => componentsOf(ledgerPath(id))) });
+    const { found } = await findLedgers(excerpt?.store ?? store, ids, search);
     for (const c of wanted) {
       c.isSearched = true;
       const { wants = [], copies = [], purged } = found.get(c.id)?.ledger ?? {};
