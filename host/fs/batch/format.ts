@@ -163,30 +163,62 @@ export function getXattrs(bytes: Buffer, from: number, to: number): XattrRecord<
   return found;
 }
 
-/** Decodes a buffer of requests. @throws EINVAL if any is malformed, or for too many */
-export function getRequests(loaded: Uint8Array): BatchRequest[] {
-  const bytes = Buffer.from(loaded.buffer, loaded.byteOffset, loaded.length);
-  const v = viewOf(bytes);
-  const requests: BatchRequest[] = [];
-  const number = (at: number): number => v.getUint32(at, true) + v.getUint32(at + 4, true) * TWO32;
-  for (let at = 0; at < bytes.length;) {
-    const bodyAt = at + REQUEST.END;
-    if (bodyAt > bytes.length || requests.length === BATCH_INODES_MAX) throw errnoError('EINVAL');
-    const mask = v.getUint32(at + REQUEST.MASK, true);
-    const bodyBytes = v.getUint32(at + REQUEST.BODY_BYTES, true);
-    const end = at + v.getUint32(at + REQUEST.BYTES, true);
-    if (end !== bodyAt + padded(bodyBytes) || end > bytes.length || (mask & ~MASK_ALL) !== 0) {
-      throw errnoError('EINVAL');
+/**
+ * The requests of one call. All are validated at once, but each is decoded only when it is due.
+ * Decoding them together would delay other requests, and so would each garbage collection.
+ */
+export class Requests {
+  /** The union of all masks. */
+  readonly masks: number = 0;
+  readonly hasBodies: boolean = false;
+  private readonly bytes: Buffer;
+  private readonly view: DataView;
+  private readonly offsets: number[] = [];
+
+  /** @throws EINVAL if any is malformed, or for too many */
+  constructor(loaded: Uint8Array) {
+    this.bytes = Buffer.from(loaded.buffer, loaded.byteOffset, loaded.length);
+    this.view = viewOf(loaded);
+
+    const { view, offsets } = this;
+    for (let at = 0; at < loaded.length;) {
+      const bodyAt = at + REQUEST.END;
+      if (bodyAt > loaded.length || offsets.length === BATCH_INODES_MAX) throw errnoError('EINVAL');
+
+      const bodyBytes = view.getUint32(at + REQUEST.BODY_BYTES, true);
+      const end = at + view.getUint32(at + REQUEST.BYTES, true);
+      if (end !== bodyAt + padded(bodyBytes) || end > loaded.length) throw errnoError('EINVAL');
+
+      this.masks |= view.getUint32(at + REQUEST.MASK, true);
+      this.hasBodies ||= bodyBytes > 0;
+      offsets.push(at);
+      at = end;
     }
-    requests.push({
-      ino: number(at + REQUEST.INO), dataVersion: v.getBigUint64(at + REQUEST.DATA_VERSION, true),
-      dataSeq: (mask & EXPECT_DATA_SEQ) === 0 ? null : number(at + REQUEST.DATA_SEQ),
-      metaSeq: (mask & EXPECT_META_SEQ) === 0 ? null : number(at + REQUEST.META_SEQ),
-      ctimeNs: (mask & EXPECT_CTIME) === 0 ? null : getTimeNs(v, at + REQUEST.CTIME_SEC),
+
+    if ((this.masks & ~MASK_ALL) !== 0) throw errnoError('EINVAL');
+  }
+
+  /** @returns undefined after the last request */
+  decode(index: number): BatchRequest | undefined {
+    const { view, bytes } = this;
+    const at = this.offsets[index];
+    if (at === undefined) return undefined;
+
+    const mask = view.getUint32(at + REQUEST.MASK, true);
+    const bodyAt = at + REQUEST.END;
+    const bodyBytes = view.getUint32(at + REQUEST.BODY_BYTES, true);
+    return {
+      ino: this.number(at + REQUEST.INO),
+      dataVersion: view.getBigUint64(at + REQUEST.DATA_VERSION, true),
+      dataSeq: (mask & EXPECT_DATA_SEQ) === 0 ? null : this.number(at + REQUEST.DATA_SEQ),
+      metaSeq: (mask & EXPECT_META_SEQ) === 0 ? null : this.number(at + REQUEST.META_SEQ),
+      ctimeNs: (mask & EXPECT_CTIME) === 0 ? null : getTimeNs(view, at + REQUEST.CTIME_SEC),
       keepsCtime: (mask & KEEP_CTIME) !== 0,
       body: bodyBytes === 0 ? NO_BODY : bytes.subarray(bodyAt, bodyAt + bodyBytes),
-    });
-    at = end;
+    };
   }
-  return requests;
+
+  private number(at: number): number {
+    return this.view.getUint32(at, true) + this.view.getUint32(at + 4, true) * TWO32;
+  }
 }

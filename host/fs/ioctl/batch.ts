@@ -8,9 +8,9 @@
  *  15 CREATE_FILES     creates offline files with their attributes   (`batch/create.ts`)
  *
  * A call runs in slices. A slice has one inode lock and ends after `SLICE_MS`, or at an inode of
- * another lock. The lock is then released. The event loop serves other requests in the middle and
- * at the end of a slice. Inodes that need no wait follow each other in one tick. A caller can be
- * killed while it waits for the lock of a slice.
+ * another lock. The lock is then released. A slice has `SLICE_TURNS` turns of the event loop, which
+ * serves other requests between them. Inodes that need no wait follow each other in one tick. A
+ * caller can be killed while it waits for the lock of a slice.
  *
  * Invariants
  *   - the calls bypass file permissions, so they need CAP_DAC_OVERRIDE besides CAP_SYS_ADMIN
@@ -32,8 +32,8 @@ import type { DescribeDeps } from '../batch/describe.js';
 import { Describer } from '../batch/describe.js';
 import type { BatchRequest } from '../batch/format.js';
 import {
-  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, CREATED, DESCRIBE_REFUSE_OPEN,
-  RELEASE_REFUSE_WRITERS, RESULT, getRequests,
+  BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, CREATED, DESCRIBE_REFUSE_OPEN, KEEP_CTIME,
+  RELEASE_REFUSE_WRITERS, RESULT, Requests,
 } from '../batch/format.js';
 import { Results } from '../batch/results.js';
 import { repeat, runOrRepeat } from '../context.js';
@@ -44,7 +44,7 @@ import type { ArgOf } from './table.js';
 
 const SLICE_MS = 0.25;
 /** A path lookup takes one request per component, and each may have to wait for a turn. */
-const SLICE_TURNS = 2;
+const SLICE_TURNS = 4;
 /** A volume that is being filled has few other users. */
 const CREATE_SLICE_MS = 2;
 
@@ -167,7 +167,7 @@ ReturnType<typeof load> {
 
 /** Validates the struct and reads the requests. @throws Wait, EINVAL, EFAULT */
 function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | 'create' | Change):
-{ requests: BatchRequest[]; results: Results } {
+{ requests: Requests; results: Results } {
   const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
   const [flagsMax, dataBytesLimit] =
     name === 'describe' ? [DESCRIBE_REFUSE_OPEN, BATCH_DATA_BYTES_MAX]
@@ -175,12 +175,12 @@ function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | 'create' | 
   const hasBodies = name !== 'describe' && name !== 'release';
   if (flags > flagsMax || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
     || resultsBytes < RESULT.END) throw errnoError('EINVAL');
-  const requests = getRequests(inv.load(requestsPtr, requestsBytes));
-  if (!hasBodies && requests.some(({ body }) => body.length > 0)) throw errnoError('EINVAL');
-  if (name !== 'record' && requests.some((r) => r.keepsCtime)) throw errnoError('EINVAL');
-  if (name === 'create' && requests.some((r) => (r.dataSeq ?? r.metaSeq ?? r.ctimeNs) !== null)) {
-    throw errnoError('EINVAL');
-  }
+
+  const requests = new Requests(inv.load(requestsPtr, requestsBytes));
+  if (!hasBodies && requests.hasBodies) throw errnoError('EINVAL');
+  if (name !== 'record' && (requests.masks & KEEP_CTIME) !== 0) throw errnoError('EINVAL');
+  if (name === 'create' && requests.masks !== 0) throw errnoError('EINVAL');
+
   const memory = inv.call.lend().subarray(0, Math.min(resultsBytes, BATCH_BUFFER_BYTES_MAX));
   return { requests, results: new Results(memory, d.batch.failed) };
 }
@@ -189,11 +189,11 @@ const isIno = (ino: number): boolean => ino > 0 && Number.isSafeInteger(ino);
 const groupOf = (ino: number): number => Math.floor(ino / LOCK_INODE_GROUP_NR);
 
 /** A step that runs one slice each time. */
-function batchStep(clock: Clock, inv: BatchInvocation, requests: readonly BatchRequest[],
-  results: Results, work: Work): Step {
+function batchStep(clock: Clock, inv: BatchInvocation, requests: Requests, results: Results,
+  work: Work): Step {
   let isFull = false;
   const next = (): BatchRequest | undefined =>
-    (isFull || !results.fits(RESULT.END) ? undefined : requests[results.nr]);
+    (isFull || !results.fits(RESULT.END) ? undefined : requests.decode(results.nr));
 
   const nextTurn = (): Promise<void> => clock.nextTurn?.() ?? clock.sleep(0);
 

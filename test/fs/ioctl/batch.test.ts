@@ -10,7 +10,7 @@ import { Batches } from '../../../host/api/batch.js';
 import type { CreateRequest, Expected, InodeDescription } from '../../../host/api/batch.js';
 import { fitsCarry } from '../../../host/api/carried.js';
 import { FS_ZONE, INODE_TYPE } from '../../../host/core/format.js';
-import { EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, REQUEST, RESULT }
+import { EXPECT_CTIME, EXPECT_DATA_SEQ, EXPECT_META_SEQ, KEEP_CTIME, REQUEST, RESULT }
   from '../../../host/fs/batch/format.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';
 import { SET_MODE } from '../../../host/fs/vfs.js';
@@ -495,12 +495,12 @@ t.test('describe merges device reads, and an error affects one inode', async (t)
   t.equal(s.m.failures.length, 2, 'both are logged');
 });
 
-t.test('a call yields twice in 0.25 ms, and between locks', async (t) => {
+t.test('a call yields four times in 0.25 ms, and between locks', async (t) => {
   const s = new Site();
   await s.batches.describe([1n, 1n, 2048n, 2049n, 1n], {});
   t.equal(s.turns, 2);
   let nowMs = 0;
-  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.0625 });
+  Object.assign(s.m.clock, { monotonicMs: () => nowMs += 0.03125 });
   await s.batches.describe(Array<bigint>(40).fill(1n), {});
   t.equal(s.turns, 2 + 19);
   t.equal(s.m.openMap.open.size, 0, 'no inode counts as open');
@@ -536,8 +536,17 @@ t.test('malformed buffers', async (t) => {
     t.equal(await s.raw('CREATE_FILES', changed(REQUEST.MASK, mask), results), 'EINVAL');
   }
 
+  const among = (bad: Uint8Array): Buffer => Buffer.concat([good, bad, good]);
+  for (const name of NAMES.filter((n) => n !== 'RECORD_INODES')) {
+    t.equal(await s.raw(name, among(changed(REQUEST.MASK, KEEP_CTIME)), results), 'EINVAL', name);
+  }
+
   await s.batches.record([{ ino, dataVersion, set: [{ name: hidden('totl.1.2.3'), value }],
     remove: [hidden('srch.a')] }]);
+  for (const name of ['DESCRIBE_INODES', 'RELEASE_INODES'] as const) {
+    t.equal(await s.raw(name, among(s.sent), results), 'EINVAL', `${name} with a body`);
+  }
+
   const valid = Buffer.concat([s.sent, good]);
   const outcomes = new Set<unknown>();
   for (let i = 0; i < 300; i++) {
