@@ -16,6 +16,7 @@ import { MODE_WRITE } from '../mount/op.js';
 import { C } from '../observe/counters.js';
 import { errnoError } from '../observe/errors.js';
 import type { Stop } from './block_map.js';
+import { ignoreStop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import type { BlockRange, Exclusive } from './exclusive.js';
@@ -56,7 +57,9 @@ export class Releases {
     if (inode.truncating || !guard.isUnused(inode.ino)) return false;
     if (extents.find(lock, inode.ino, last + 1, this.e)) return false;
 
-    return this.step(op, lock, inode, first, last, true).next === null;
+    const { next, stop } = this.step(op, lock, inode, first, last, true);
+    ignoreStop(stop);
+    return next === null;
   }
 
   /** @throws as `release`; EINVAL unless the range begins past EOF */

@@ -178,6 +178,22 @@ t.test('a change that the allocator stops midway continues, unless the file chan
   }
 });
 
+t.test('a failed read of the allocator is the status of the inode', async (t) => {
+  for (const op of ['release', 'stage'] as const) {
+    const s = new Site();
+    const file = await s.file('f', value);
+    if (op === 'stage') await new Archive(file).release(0, 1);
+    const request = { ...await s.expected(file), data: value };
+
+    const miss = (): never => { throw new Wait(Promise.reject(errnoError('EIO'))); };
+    Object.assign(s.m.alloc, { alloc: miss, free: miss });
+
+    t.strictSame([errnos(await s.batches[op]([request])), file.bad()], [['EIO'], []], op);
+    // Node reports an unhandled rejection at the end of the turn, which fails the test.
+    await setImmediate();
+  }
+});
+
 t.test('release drops cached pages, and waits for a read in flight', async (t) => {
   const events: string[] = [];
   const note = (event: string) => (): Promise<void> => {
