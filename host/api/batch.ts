@@ -187,7 +187,7 @@ export class Batches {
       }
       const { ino } = expected;
       found.push({ ino, errno, inode: errno === null ? decode(ino, bytes, view, at) : null });
-    }, () => replyBytes >= replyBytesMax);
+    }, () => found.length > 0 && replyBytes >= replyBytesMax);
     return found;
   }
 

@@ -301,6 +301,14 @@ t.test('describe ends before an inode whose xattrs do not fit', async (t) => {
   t.strictSame(outcomes, [[2, 0], [1, 0], [1, ERRNO.E2BIG]]);
 });
 
+t.test('describe makes progress with any limit of the replies', async (t) => {
+  const { batches } = new Site();
+  for (const replyBytesMax of [0, 1]) {
+    const found = await batches.describe(Array<bigint>(1025).fill(0n), { replyBytesMax });
+    t.equal(found.length, 1024, `${replyBytesMax} bytes`);
+  }
+});
+
 t.test('a few descriptions fit into CARRY, and a large one gets a second call', async (t) => {
   const s = new Site();
   const [small, large] = [await s.file('small', value), await s.file('large', value)];
