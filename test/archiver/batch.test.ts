@@ -119,6 +119,27 @@ void t.test('with 64 KiB of xattrs on every file, pages stay small', async (t) =
   }
 });
 
+void t.test('with many names for every file, pages stay small', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const inos = Array.from({ length: 16 }, (_, nr) => {
+    const { ino } = s.mount.create(`f${nr}`, 0o100644);
+    for (let link = 1; link < 400; link++) s.mount.link(`f${nr}`, `f${nr}.${link}`);
+    return ino;
+  });
+
+  const pages = await s.with(async (ctx) => {
+    const all: (number | undefined)[][] = [];
+    for await (const page of rowPages(ctx, inos, WHOLE)) {
+      all.push(page.map(({ row }) => row?.paths.length));
+    }
+    return all;
+  });
+  t.strictSame(pages.flat(), inos.map(() => 400));
+  // A path can have 4 KiB.
+  const pathsMax = 400 * Math.max(...pages.map((page) => page.length));
+  t.ok(pathsMax * 4096 <= 16 << 20, `${pathsMax} paths in a page`);
+});
+
 void t.test('both executors release the same files, and give the same reasons', async (t) => {
   for (const executor of EXECUTORS) {
     const s = await Scene.start(ONE + ON_DEMAND);

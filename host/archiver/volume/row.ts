@@ -107,10 +107,14 @@ export class Row implements InodeState {
     this.knownPaths = paths;
   }
 
+  get pathBytes(): number {
+    return this.posix.type === 'directory' ? 0 : Math.max(0, this.posix.nlink - 1) * PATH_BYTES;
+  }
+
   /** An estimate of the memory that users can influence. */
   get bytes(): number {
     let bytes = (this.data?.length ?? 0) + (this.extents?.length ?? 0) * EXTENT_BYTES;
-    if (this.posix.type !== 'directory') bytes += Math.max(0, this.posix.nlink - 1) * PATH_BYTES;
+    bytes += this.pathBytes;
     for (const xattr of this.knownXattrs?.values() ?? []) {
       bytes += XATTR_BYTES + (xattr instanceof Unread ? 0 : xattr.value.length);
     }

@@ -4,8 +4,8 @@
  *
  * Invariants
  *   - a page has consecutive items in their order, so a cursor can advance to its last one
- *   - users choose the size of xattrs, so batch replies and open inodes each give a page little
- *     more than `PAGE_BYTES`, or than the size of `tuning.callInodes` rows
+ *   - users choose xattrs and hard links, so batch replies, paths and open inodes each give a page
+ *     little more than `PAGE_BYTES`, or than the size of `tuning.callInodes` rows
  *   - the path of a directory is read after every row that uses it
  *   - at most `tuning.fileParallel` inodes are open, and none while the caller has a page
  */
@@ -186,7 +186,13 @@ Promise<Read<T>[]> {
   // The inodes that came first in the call can be the last items.
   if (count < countMin / 2) count = await describe(d, wanted.slice(0, countMin), o, Infinity);
 
-  const some = wanted.slice(0, count);
+  // A reply has only the last name of each path.
+  let pathBytes = 0;
+  const some = wanted.slice(0, count).filter(({ result }) => {
+    const hasRoom = pathBytes <= PAGE_BYTES;
+    if (result instanceof Row) pathBytes += result.pathBytes;
+    return hasRoom;
+  });
   await fillAll(d, some, o, PAGE_BYTES);
   const end = o.batchOnly === true ? -1 : some.findIndex((read) => read.needsOpen);
   const page = reads.splice(0, end < 0 ? some.length : end);
@@ -205,7 +211,7 @@ AsyncGenerator<Read<T>[], void, undefined> {
     const page = await readPage(d, waiting, o, rowsMax);
     await o.onPage?.(page);
     const scale = d.volume.batch === null ? 1 : PAGE_SCALE;
-    rowsMax = Math.min(2 * rowsMax, scale * d.tuning.callInodes);
+    rowsMax = Math.min(2 * page.length, scale * d.tuning.callInodes);
     return page;
   };
 
@@ -269,8 +275,10 @@ export class RowLookup {
 
   constructor(d: RowDeps, o: ReadOptions = {}) {
     this.requests = new Coalescer(d.tuning.callInodes, async (inos) => {
-      const [waiting, reads] = [inos.map((ino) => new Read(ino)), [] as Read[]];
-      while (waiting.length > 0) reads.push(...await readPage(d, waiting, o, Infinity));
+      const reads = inos.map((ino) => new Read<unknown>(ino));
+      await describe(d, reads, o, Infinity);
+      await fillAll(d, reads, o);
+      if (o.paths === true) await loadPaths(d, reads, o);
       return reads;
     });
   }
