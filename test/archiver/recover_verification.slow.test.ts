@@ -16,6 +16,7 @@ import { decodeSample } from '../../host/archiver/recovery/checks.js';
 import { compareTree } from '../../host/archiver/recovery/compare_tree.js';
 import { withOpen } from '../../host/archiver/volume/row_pages.js';
 import { QUARANTINE_DIR } from '../../host/archiver/volume/state_paths.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { archive, command, rebuildIn } from './restore/site.js';
 import { ONE, Scene, bytesOf } from './scene.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
@@ -307,4 +308,24 @@ void t.test('one archived file among many other inodes is decoded', async (t) =>
   const volume = Object.assign(s.mount.volume(),
     { sampleInodes: async () => ({ entries: 1e6, positions: [{ seq: 1n, ino: 1n }] }) });
   t.equal(await s.with((ctx) => decodeSample(ctx, async () => undefined), volume), 1);
+});
+
+void t.test('without batch calls, a lease does not end the comparison of the tree', async (t) => {
+  const { s, rebuilt } = await rebuiltScene();
+  nodeOf(rebuilt, 'dir/b').mtimeNs = 1n;
+  const volume = rebuilt.volume();
+  volume.batch = null;
+  const open = volume.open.bind(volume);
+  volume.open = async (ino) => {
+    const file = await open(ino);
+    if (file?.posix.type === 'file') file.stat = () => Promise.reject(errnoError('EAGAIN'));
+    return file;
+  };
+
+  const paths: string[] = [];
+  await command(s, {}, async (recovery) => {
+    await using snapshot = await recovery.load();
+    for await (const { path } of compareTree(volume, snapshot)) paths.push(path);
+  });
+  t.strictSame(paths, ['dir/b']);
 });

@@ -141,11 +141,13 @@ AsyncGenerator<TreeDifference, void, undefined> {
 
   const d = { volume, tuning: DEFAULT_TUNING };
   // Opening a file would break its lease.
-  const rows = new RowLookup(d, { ...RECORD_PARTS, evenIfOpen: true });
+  const attributes = new RowLookup(d, { posixOnly: true, evenIfOpen: true });
+  const records = new RowLookup(d, { ...RECORD_PARTS, evenIfOpen: true });
   const lines = new RowLookup(d, { ...HOLELESS_PARTS, evenIfOpen: true });
   const compareName = async (item: Item, parent: Listing | null): Promise<ComparedName> => {
     const ino = await lookUp(volume, parent, item);
-    const row = ino === null ? null : await rows.get(ino);
+    const needsRecords = o.onInode !== undefined || xattrMap(item.inode).has(CONFLICT);
+    const row = ino === null ? null : await (needsRecords ? records : attributes).get(ino);
     if (row !== null) o.onInode?.(row);
 
     const kind = differenceOf(row, item.inode);

@@ -32,6 +32,8 @@ export interface RowParts {
   extents?: (state: Pick<InodeState, 'stat' | 'preallocBlocks'>) => boolean;
   /** Of any other inode than a regular file with a name, only `posix` is needed. */
   filesOnly?: boolean;
+  /** The same for every inode. Unlike the other calls, this breaks no lease. */
+  posixOnly?: boolean;
 }
 
 /** Single calls cannot read these attributes of a symlink or a special file. */
@@ -186,7 +188,7 @@ function visibleNames(file: Inode): Promise<string[] | null> {
 export async function rowOf(volume: Volume | null, file: Inode, parts: RowParts,
   known?: InodeStat): Promise<Row> {
   const { ino, posix } = file;
-  if (parts.filesOnly === true && !isNamedFile(posix)) {
+  if (parts.posixOnly === true || (parts.filesOnly === true && !isNamedFile(posix))) {
     return new Row(ino, false, { posix, stat: NO_STAT });
   }
 
