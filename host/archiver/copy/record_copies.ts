@@ -61,7 +61,7 @@ function replacementOf(read: Read<Recording>): XattrChange | null {
   try {
     const { row } = read;
     if (row === null) return null;
-    const remove = hasLeftovers ? xattrsBeforeIn(row, record, isComplete) : [];
+    const remove = hasLeftovers ? xattrsBeforeIn(row, record, isComplete, [record]) : [];
     if (hasLeftovers && row.xattrs.has(FAILED)) remove.push(FAILED);
     return { set: xattrs, remove, ...row.expected };
   } catch {

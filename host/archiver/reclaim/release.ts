@@ -288,7 +288,7 @@ class Release {
   /** The file may have been pinned during the hashing. */
   private async checkPins(): Promise<Objection | null> {
     const { ctx, subject: { file } } = this;
-    const reason = whyPinned(await readPins(file, await file.hiddenXattrNames()), ctx.now());
+    const reason = whyPinned(await readPins(file), ctx.now());
     return reason === null ? null : { outcome: 'refused', reason };
   }
 

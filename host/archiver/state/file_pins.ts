@@ -8,7 +8,8 @@
  *   - removing a pin moves the file in the meta index, so the release cursor visits it again
  */
 import { countOf, decodeJson, encodeJson, textOf } from '../../observe/archive/stored.js';
-import type { Row } from '../volume/row.js';
+import type { XattrRow } from '../volume/row.js';
+import { xattrRowOf } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
 import { ON_FILE } from './xattrs.js';
 
@@ -77,27 +78,18 @@ export function pinsToRemove(names: readonly string[], uid: number): string[] {
     name === PIN_REVOKED || (uid === 0 ? isPinName(name) : name === pinName(uid)));
 }
 
-/** The users whose pins hold on a file. */
-const holdersOf = (owner: number): number[] => (owner === 0 ? [0] : [0, owner]);
-
 /** Root's pin and the owner's, even if expired. */
-export function pinsIn(row: Row): FilePin[] {
+export function pinsIn(row: XattrRow): FilePin[] {
   const pins: FilePin[] = [];
-  for (const uid of holdersOf(row.posix.uid)) {
+  for (const uid of row.posix.uid === 0 ? [0] : [0, row.posix.uid]) {
     const value = row.xattr(pinName(uid));
     if (value !== null) pins.push(decodePin(uid, value));
   }
   return pins;
 }
 
-/** As `pinsIn`. @param names of the file's hidden xattrs */
-export async function readPins(file: Inode, names: readonly string[]): Promise<FilePin[]> {
-  const pins: FilePin[] = [];
-  for (const uid of holdersOf(file.posix.uid)) {
-    const pin = names.includes(pinName(uid)) ? await readPin(file, uid) : null;
-    if (pin !== null) pins.push(pin);
-  }
-  return pins;
+export async function readPins(file: Inode): Promise<FilePin[]> {
+  return pinsIn(await xattrRowOf(file, isPinName));
 }
 
 export function unexpired(pins: readonly FilePin[], nowMs: number): FilePin[] {

@@ -34,7 +34,8 @@ import { ARC, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textO
   from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Gap } from '../format/container_repack.js';
-import type { Row, RowParts } from '../volume/row.js';
+import type { RowParts, XattrRow } from '../volume/row.js';
+import { xattrRowOf } from '../volume/row.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
@@ -304,21 +305,13 @@ export const LEDGER_PARTS =
   { xattrs: (name: string): boolean => !name.startsWith(PIECES) } satisfies RowParts;
 
 /** For `decodeLedger`. */
-export function ledgerXattrsIn(row: Row): Map<string, Buffer> {
+export function ledgerXattrsIn(row: XattrRow): Map<string, Buffer> {
   const names = row.names('hidden').filter(LEDGER_PARTS.xattrs);
   return new Map(names.map((name) => [name, row.xattr(name) as Buffer]));
 }
 
 export async function readLedgerOf(file: Inode, id: bigint): Promise<Ledger> {
-  const xattrs = new Map<string, Uint8Array>();
-  for (const name of await file.hiddenXattrNames()) {
-    if (!LEDGER_PARTS.xattrs(name)) continue;
-    const value = await file.getXattr(name);
-    // A fact that was removed meanwhile may have been replaced by one that the listing lacks.
-    if (value === null) return readLedgerOf(file, id);
-    xattrs.set(name, value);
-  }
-  return decodeLedger(id, xattrs);
+  return decodeLedger(id, ledgerXattrsIn(await xattrRowOf(file, LEDGER_PARTS.xattrs)));
 }
 
 /** @returns null when the volume has no such container */

@@ -12,8 +12,8 @@ import type { Volume } from '../volume/volume.js';
 import { REPAIR, containerOfInode } from './ledger.js';
 import type { FileRecord, Segment } from './record.js';
 import {
-  CONFLICT, RECORD_PARTS, TOTALS_ID, decodeConflict, readRecords, recordFor, recordName, recordsIn,
-  referenceName, setReferences,
+  CONFLICT, RECORD_PARTS, TOTALS_ID, decodeConflict, lackingReferences, readRecords, recordFor,
+  recordName, recordsIn, referenceName, setReferences,
 } from './record.js';
 
 export interface Member {
@@ -61,9 +61,8 @@ export async function membersOf(volume: Volume, id: bigint): Promise<Members> {
 }
 
 /** Sets the references of a file's current record again, if its row lacks one. */
-export async function restoreReferences(volume: Volume, row: Row, { segments }: FileRecord):
-Promise<void> {
-  if (segments.every(({ container }) => row.xattrs.has(referenceName(container)))) return;
+export async function restoreReferences(volume: Volume, row: Row, seen: FileRecord): Promise<void> {
+  if (lackingReferences([seen], row.names('hidden')).length === 0) return;
 
   await withOpen(volume, row.ino, async (file) => {
     const record = recordFor(await readRecords(file), await file.stat());

@@ -19,7 +19,8 @@
 import {
   ARC, ARC_SEARCHABLE, TOTALS_ID, countOf, decodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from '../../observe/archive/stored.js';
-import type { Row, RowParts } from '../volume/row.js';
+import type { RowParts, XattrRow } from '../volume/row.js';
+import { xattrRowOf } from '../volume/row.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { isQuotaXattr } from './charge_names.js';
 import { IN_RECOVERY, ON_FILE } from './xattrs.js';
@@ -164,7 +165,7 @@ export const RECORD_PARTS = {
 } satisfies RowParts;
 
 /** All records of a file, latest first. @throws EUCLEAN */
-export function recordsIn(row: Row): FileRecord[] {
+export function recordsIn(row: XattrRow): FileRecord[] {
   const records: FileRecord[] = [];
   for (const [name, xattr] of row.xattrs) {
     const id = parseRecordName(name);
@@ -173,21 +174,8 @@ export function recordsIn(row: Row): FileRecord[] {
   return records.sort((a, b) => compareRecordIds(b, a));
 }
 
-async function readRecord(file: Inode, id: RecordId): Promise<FileRecord | null> {
-  const value = await file.getXattr(recordName(id));
-  return value === null ? null : decodeRecord(id, value);
-}
-
-/** All records of a file, latest first. `names` are its hidden xattrs, if already listed. */
-export async function readRecords(file: Inode, names?: readonly string[]): Promise<FileRecord[]> {
-  const records: FileRecord[] = [];
-  for (const id of recordIds(names ?? await file.hiddenXattrNames())) {
-    const record = await readRecord(file, id);
-    // A record disappears only when a later one was created, which the listing may lack.
-    if (record === null) return readRecords(file);
-    records.push(record);
-  }
-  return records;
+export async function readRecords(file: Inode): Promise<FileRecord[]> {
+  return recordsIn(await xattrRowOf(file, (name) => RECORD.test(name)));
 }
 
 /**
@@ -254,34 +242,28 @@ type LatestId = RecordId & Pick<FileRecord, 'inconsistentMs'>;
 
 /**
  * The names of the records before `id`, each after those of its references. The caller saw `id` as
- * the file's current or online version.
+ * the file's current or online version before it read the row. `CONFLICT` names a record before the
+ * next one exists, so even a row from single calls has that mark.
  * @param isComplete false while `id` lacks a copy. The oldest record, which had all of them, and
  *   the latest few then stay.
+ * @param added the records that the same change creates
  */
-function xattrsBefore(records: readonly FileRecord[], conflict: Conflict | null, id: LatestId,
-  isComplete: boolean): string[] {
-  const kept = conflict?.kept ?? [];
+export function xattrsBeforeIn(row: XattrRow, id: LatestId, isComplete = true,
+  added: readonly FileRecord[] = []): string[] {
+  const [records, conflict] = [recordsIn(row), row.xattr(CONFLICT)];
+  const kept = conflict === null ? [] : decodeConflict(conflict).kept;
   const earlier = records
     .filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)))
     .filter((r) => id.inconsistentMs === undefined || r.inconsistentMs !== undefined);
   const obsolete = isComplete ? earlier : earlier.slice(EARLIER_MAX - 1, -1);
-  const others = records.filter((r) => !obsolete.includes(r));
-  return obsolete.flatMap((record) => [...ownReferences(record, others), recordName(record)]);
-}
 
-/** Those of `xattrsBefore` that a row has. @param id may be a record that the row still lacks */
-export function xattrsBeforeIn(row: Row, id: LatestId | FileRecord, isComplete = true): string[] {
-  const conflict = row.xattr(CONFLICT);
-  const records = 'segments' in id ? [id, ...recordsIn(row)] : recordsIn(row);
-  const names = xattrsBefore(records, conflict && decodeConflict(conflict), id, isComplete);
+  const others = [...added, ...records.filter((r) => !obsolete.includes(r))];
+  const names = obsolete.flatMap((r) => [...ownReferences(r, others), recordName(r)]);
   return [...new Set(names)].filter((name) => row.xattrs.has(name));
 }
 
-/** Removes `xattrsBefore`. */
 export async function removeRecordsBefore(file: Inode, id: LatestId, isComplete = true):
 Promise<void> {
-  const records = await readRecords(file);
-  // Read second: the mark names a record before the next one exists.
-  const conflict = await readConflict(file);
-  for (const name of xattrsBefore(records, conflict, id, isComplete)) await file.removeXattr(name);
+  const row = await xattrRowOf(file, RECORD_PARTS.xattrs);
+  for (const name of xattrsBeforeIn(row, id, isComplete)) await file.removeXattr(name);
 }

@@ -21,9 +21,11 @@ import type { Ledger } from '../state/ledger.js';
 import { readLedger } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import {
-  CONFLICT, createRecord, decodeConflict, readRecords, recordFor, recordName, setReferences,
+  CONFLICT, RECORD_PARTS, createRecord, decodeConflict, readRecords, recordFor, recordName,
+  recordsIn, setReferences,
 } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import { rowOf } from '../volume/row.js';
 import type { Inode, InodeStat } from '../volume/volume.js';
 import { describeFile } from './inspect.js';
 import { LedgerWatch, missingLedgers } from './live_totals.js';
@@ -87,10 +89,11 @@ export async function restoreConflict(file: Inode, line: InodeLine): Promise<voi
  * @returns whether anything was missing
  */
 async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
-  const [stat, names] = [await file.stat(), await file.hiddenXattrNames()];
+  const row = await rowOf(null, file, RECORD_PARTS);
+  const [{ stat }, names] = [row, row.names('hidden')];
   const record = currentRecord(line);
   if (record === null || !describes(line, file, stat)) return false;
-  const own = recordFor(await readRecords(file, names), stat);
+  const own = recordFor(recordsIn(row), stat);
 
   // A file that has its record and no mark can have had its conflict resolved since.
   if (own === null || names.includes(CONFLICT)) await restoreMark(file, line, record);

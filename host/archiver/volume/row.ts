@@ -172,6 +172,14 @@ async function readXattrs(file: Inode, wants: NonNullable<RowParts['xattrs']>,
   return xattrs;
 }
 
+export type XattrRow = Pick<Row, 'posix' | 'xattrs' | 'xattr' | 'names'>;
+
+/** `rowOf` for a rule that needs only hidden xattrs. It saves the call for `stat`. */
+export async function xattrRowOf(file: Inode, wants: (name: string) => boolean): Promise<XattrRow> {
+  const xattrs = await readXattrs(file, wants, [], true);
+  return new Row(file.ino, false, { posix: file.posix, stat: NO_STAT, xattrs });
+}
+
 /** @returns null if there are more than the 64 KiB of names that listxattr(2) can return */
 function visibleNames(file: Inode): Promise<string[] | null> {
   return file.xattrNames().catch((e: unknown) => {

@@ -103,8 +103,7 @@ Promise<void> {
   // The ioctl reports these errors.
   if (!stats.isFile() || !isScoutfs(mount)) return;
   const inode = await inodeOf(file);
-  const pins = await readPins(inode, await inode.hiddenXattrNames());
-  const pinned = whyPinned(pins, nowMs(io.env.clock));
+  const pinned = whyPinned(await readPins(inode), nowMs(io.env.clock));
   if (pinned !== null) throw errnoError('EPERM', `'${printable(path)}': not released: ${pinned}`);
   const why = await whyNoCopy(args, io, await rootOf(mount, stats.dev), inode)
     .catch((e: unknown) => (asScoutfsError(e).code === NOT_INITIALIZED ? null
