@@ -58,7 +58,6 @@ export interface Editor<T> {
   parts: RowParts;
   /** It can run twice for an inode. @returns null to leave the inode as it is */
   judge(row: Row, item: T): XattrEdit | null;
-  onEdited?(item: T): void;
   /** For an error of one inode that is not fatal. Without it, the error ends `editAll`. */
   onError?(item: T, error: unknown): Promise<void> | void;
 }
@@ -84,11 +83,10 @@ Promise<void> {
 
   await changeAll(d, changes, {
     batch: (calls, some) => calls.record(some.map(({ change }) => change)),
-    onBatched: ({ item }) => editor.onEdited?.(item),
     single: async ({ ino, item }) => {
       await withOpen(d.volume, ino, async (file) => {
         const edit = editor.judge(await rowOf(d.volume, file, editor.parts), item);
-        if (edit !== null && await editOpen(file, edit)) editor.onEdited?.(item);
+        if (edit !== null) await editOpen(file, edit);
       }).catch((e: unknown) => fail(item, e));
     },
   });
