@@ -123,7 +123,10 @@ export class Row implements InodeState {
     return bytes;
   }
 
-  /** `metaSeq` stays within a transaction, and a pin changes only the ctime, so both are needed. */
+  /**
+   * `metaSeq` stays within a transaction, and a pin changes only the ctime, so both are needed.
+   * A merge (`keeper/merge.ts`) can still go unnoticed; it leaves a record of the same bytes.
+   */
   get expected(): Required<Expected> {
     const { dataVersion, metaSeq } = this.stat;
     return { ino: this.ino, dataVersion, metaSeq, ctimeNs: this.posix.ctimeNs };
