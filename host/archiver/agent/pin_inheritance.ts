@@ -15,23 +15,19 @@ import { USAGE_ROWS, pinnedIn, spaceIn, usageRowOf } from '../quota/user_counts.
 import type { Usage } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, pinName, pinXattr, readPin, writePin } from '../state/file_pins.js';
+import { PIN_REVOKED, pinEdit, pinName, readPin, writePin } from '../state/file_pins.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { changeAll, editOpen } from '../volume/change_all.js';
+import { editInBatches, editOpen } from '../volume/change_all.js';
 import type { Row } from '../volume/row.js';
-import { rowPages, withOpen } from '../volume/row_pages.js';
+import { withOpen } from '../volume/row_pages.js';
 import { isStatePath } from '../volume/state_paths.js';
 import type { DirEntry, Inode, PosixStat } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
 /** For each user and review, in units of `tuning.batchFiles`. The next review continues. */
 const BATCHES_MAX = 10;
-
-interface Verdict extends Pick<Row, 'ino' | 'expected'>, Pick<PosixStat, 'type'> {
-  edit: XattrEdit;
-}
 
 export type PinAmount = Pick<Usage, 'files' | 'bytes'>;
 
@@ -83,26 +79,23 @@ export class Inheritance {
   private async ofEntries(pin: FilePin, entries: readonly DirEntry[]): Promise<bigint[]> {
     const { ctx, uid } = this;
     const pinned: bigint[] = [];
-    const noteEdited = ({ ino, type, edit }: Verdict): void => {
+    const noteEdited = ({ ino, posix }: Row | Inode, edit: XattrEdit): void => {
       if (edit.set?.[0]?.name !== pinName(uid)) return;
       pinned.push(ino);
-      if (type === 'directory') this.directories.push(ino);
+      if (posix.type === 'directory') this.directories.push(ino);
     };
-    const single = ({ ino }: { ino: bigint }): Promise<void> => this.onOpen(ino, async (file) => {
-      const verdict = this.applies(file.posix) && this.judge(await usageRowOf(file, uid), pin);
-      if (verdict && await editOpen(file, verdict.edit)) noteEdited(verdict);
-    });
 
-    for await (const page of rowPages(ctx, entries, USAGE_ROWS)) {
-      ctx.stop.check();
-      const verdicts = page.flatMap((read) => {
-        const row = read.needsOpen ? null : read.row;
-        return row !== null && this.applies(row.posix) ? this.judge(row, pin) ?? [] : [];
-      });
-      await changeAll(ctx, verdicts, { single, onBatched: noteEdited,
-        batch: (calls, some) => calls.record(some.map((v) => ({ ...v.edit, ...v.expected }))) });
-      await forEachLimit(page.filter((read) => read.needsOpen), ctx.tuning.fileParallel, single);
-    }
+    await editInBatches(ctx, ctx.stop, entries, {
+      options: USAGE_ROWS,
+      judge: (row) => {
+        const edit = this.applies(row.posix) ? this.judge(row, pin) : null;
+        return edit && { edit, onBatched: () => { noteEdited(row, edit); } };
+      },
+      single: (ino) => this.onOpen(ino, async (file) => {
+        const edit = this.applies(file.posix) && this.judge(await usageRowOf(file, uid), pin);
+        if (edit && await editOpen(file, edit)) noteEdited(file, edit);
+      }),
+    });
     return pinned;
   }
 
@@ -111,23 +104,21 @@ export class Inheritance {
   }
 
   /** It can run twice for an inode. @returns null if there is nothing to change */
-  private judge(row: Row, pin: FilePin): Verdict | null {
+  private judge(row: Row, pin: FilePin): XattrEdit | null {
     const found = pinnedIn(this.ctx, row, this.uid);
     const old = found?.holds === true ? found.pin : null;
     if (old !== null && (old.until ?? Infinity) >= (pin.until ?? Infinity)) return null;
 
-    const { ino, expected, posix: { type } } = row;
-    const [{ bytes }, isRevoked] = [old ?? spaceIn(row), row.xattrs.has(PIN_REVOKED)];
-    if (old === null && !this.charge(ino, bytes)) {
-      this.refused.add(ino);
+    const { bytes } = old ?? spaceIn(row);
+    if (old === null && !this.charge(row.ino, bytes)) {
+      this.refused.add(row.ino);
       const set = [{ name: PIN_REVOKED, value: encodeJson({}), create: true }];
-      return isRevoked ? null : { ino, type, expected, edit: { set } };
+      return row.xattrs.has(PIN_REVOKED) ? null : { set };
     }
 
     const inherited = old === null || old.inherited;
-    const next = type === 'directory' ? 0n : undefined;
-    const set = [{ ...pinXattr({ ...pin, bytes, inherited, next }), create: false }];
-    return { ino, type, expected, edit: { set, remove: isRevoked ? [PIN_REVOKED] : [] } };
+    const next = row.posix.type === 'directory' ? 0n : undefined;
+    return pinEdit(row, { ...pin, bytes, inherited, next });
   }
 
   private charge(ino: bigint, bytes: number): boolean {

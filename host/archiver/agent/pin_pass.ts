@@ -12,7 +12,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, hasMoreThan, inBatches } from '../../util/async.js';
+import { hasMoreThan, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { USERS_VERSION } from '../policy/agent_version.js';
 import type { PinnedFile } from '../quota/user_counts.js';
@@ -21,19 +21,19 @@ import type { Usage } from '../quota/user_usage.js';
 import { LOCK_BEATS, loadUsage, saveUsage, usageUids, withUsageLock } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, decodePin, isPinName, pinName, readPin } from '../state/file_pins.js';
-import { NO_ROOM, addRequest } from '../state/stage_requests.js';
+import { PIN_REVOKED, decodePin, isPinName, pinName, pinXattr, readPin }
+  from '../state/file_pins.js';
+import { NO_ROOM, addRequest, requestRowOf } from '../state/stage_requests.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
 import { mayRelease } from '../store/trial_volume.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { changeAll } from '../volume/change_all.js';
+import { editInBatches } from '../volume/change_all.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, decodeFlags } from '../volume/gateway.js';
-import type { Row, RowParts } from '../volume/row.js';
-import { rowOf } from '../volume/row.js';
-import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { Row } from '../volume/row.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
 import type { PinAmount } from './pin_inheritance.js';
 import { Inheritance } from './pin_inheritance.js';
@@ -58,8 +58,6 @@ const directoriesOf = (files: readonly PinnedFile[]): bigint[] =>
 
 const limitText = (uid: number): string =>
   (uid === 0 ? 'release.high' : "a limit in the policy's users section");
-
-const FLAG_PARTS: RowParts = { xattrs: (name) => name === SAM_FLAGS };
 
 /** Whether a pinned file that was offline still lacks its stage request. */
 function needsRequest(row: Row, uid: number): boolean {
@@ -212,11 +210,8 @@ class Review {
 
   /** New files can get the room that these have left, so growing back has to count as growth. */
   private noteShrunk(files: readonly PinnedFile[]): Promise<void> {
-    return this.change(files, (now, { bytes, pin: { since } }) => {
-      if (now?.since !== since) return null;
-      const value = encodeJson({ ...now, uid: undefined, bytes });
-      return { set: [{ name: pinName(0), value, create: false }] };
-    });
+    return this.change(files, (now, { bytes, pin: { since } }) =>
+      (now?.since === since ? { set: [pinXattr({ ...now, bytes })] } : null));
   }
 
   private async revoke(uid: number, files: readonly PinnedFile[]): Promise<void> {
@@ -242,37 +237,23 @@ class Review {
     if (!this.canRelease) return;
 
     const { ctx } = this;
-    for await (const page of rowPages(ctx, offline, { batchOnly: true })) {
-      const due = page.filter((read) =>
-        read.needsOpen || (read.row !== null && needsRequest(read.row, read.item.pin.uid)));
-      await forEachLimit(due, ctx.tuning.fileParallel, ({ ino, item: { pin: { uid } } }) =>
-        this.withFile(ino, async (file) => {
-          if (!needsRequest(await rowOf(ctx.volume, file, FLAG_PARTS), uid)) return;
-          await addRequest(file, uid, ctx.now());
-        }));
-    }
+    await editInBatches(ctx, ctx.stop, offline, {
+      judge: (row, { pin: { uid } }) => (needsRequest(row, uid) ? 'open' : null),
+      single: (ino, { pin: { uid } }) => this.withFile(ino, async (file) => {
+        if (needsRequest(await requestRowOf(file), uid)) await addRequest(file, uid, ctx.now());
+      }),
+    });
   }
 
-  private async change(files: readonly PinnedFile[], judge: PinJudge): Promise<void> {
-    const { ctx } = this;
-    const single = (pinned: PinnedFile): Promise<void> =>
-      this.withFile(pinned.ino, (file) => editPin(file, pinned, judge));
-
-    for await (const page of rowPages(ctx, files, { batchOnly: true })) {
-      ctx.stop.check();
-      const changes = page.filter((read) => !read.needsOpen).flatMap(({ ino, item, row }) => {
-        const value = row?.xattr(pinName(item.pin.uid)) ?? null;
-        const edit = judge(value && decodePin(item.pin.uid, value), item);
-        return row && edit ? { ino, item, change: { ...edit, ...row.expected } } : [];
-      });
-      await changeAll(ctx, changes, {
-        batch: (calls, some) => calls.record(some.map(({ change }) => change)),
-        single: ({ item }) => single(item),
-      });
-
-      const others = page.filter((read) => read.needsOpen);
-      await forEachLimit(others, ctx.tuning.fileParallel, ({ item }) => single(item));
-    }
+  private change(files: readonly PinnedFile[], judge: PinJudge): Promise<void> {
+    return editInBatches(this.ctx, this.ctx.stop, files, {
+      judge(row, pinned) {
+        const value = row.xattr(pinName(pinned.pin.uid));
+        const edit = judge(value && decodePin(pinned.pin.uid, value), pinned);
+        return edit && { edit };
+      },
+      single: (ino, pinned) => this.withFile(ino, (file) => editPin(file, pinned, judge)),
+    });
   }
 
   private async withFile(ino: bigint, task: (file: Inode) => Promise<void>): Promise<void> {

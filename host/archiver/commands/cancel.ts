@@ -5,7 +5,7 @@
  * Invariant: a user's call changes only files that have that user's request. It therefore needs no
  * permission check, and its result is the same for any other file and for a missing one.
  */
-import { forEachLimit, inBatches } from '../../util/async.js';
+import { inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { isBusy } from '../state/busy.js';
@@ -14,8 +14,10 @@ import { withdrawRequest, withdrawalIn } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import type { UserCall } from '../users/call.js';
 import { MESSAGE_INODES_MAX, inosOf, userError } from '../users/call.js';
-import { changeAll } from '../volume/change_all.js';
-import { rowPages, withOpen } from '../volume/row_pages.js';
+import type { RowVerdict } from '../volume/change_all.js';
+import { editInBatches } from '../volume/change_all.js';
+import type { Row } from '../volume/row.js';
+import { withOpen } from '../volume/row_pages.js';
 import { requestedFiles } from './queue.js';
 
 /**
@@ -33,7 +35,11 @@ export async function cancelRequests(ctx: Context, uid: number | null,
   }
 
   let [files, busy] = [0, 0];
-  const single = async ({ ino }: { ino: bigint }): Promise<void> => {
+  const judge = (row: Row): RowVerdict => {
+    const found = withdrawalIn(row, uid);
+    return found && { edit: found.edit, onBatched: () => { if (found.wasPending) files++; } };
+  };
+  const single = async (ino: bigint): Promise<void> => {
     try {
       if (await withOpen(volume, ino, (file) => withdrawRequest(file, uid)) === true) files++;
     } catch (e) {
@@ -46,16 +52,7 @@ export async function cancelRequests(ctx: Context, uid: number | null,
     for await (const inos of batches ?? inBatches(requestedFiles(ctx, uid), MESSAGE_INODES_MAX)) {
       stop.check();
       const own = [...new Set(inos)].filter((ino) => requested?.has(Number(ino)) ?? true);
-      for await (const page of rowPages(ctx, own, { batchOnly: true })) {
-        const changes = page.flatMap((read) =>
-          (read.needsOpen || read.row === null ? [] : withdrawalIn(read.row, uid) ?? []));
-        await changeAll(ctx, changes, {
-          batch: (calls, some) => calls.record(some.map(({ change }) => change)),
-          onBatched: ({ wasPending }) => { if (wasPending) files++; },
-          single,
-        });
-        await forEachLimit(page.filter((read) => read.needsOpen), ctx.tuning.fileParallel, single);
-      }
+      await editInBatches(ctx, stop, own, { judge, single });
     }
   } finally {
     if (files > 0) {

@@ -9,7 +9,6 @@
 import type { Peer } from '../../env/os/agent_socket.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { forEachLimit } from '../../util/async.js';
 import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { agentWithoutPins } from '../agent/pin_pass.js';
 import { usersOf } from '../policy/users.js';
@@ -22,7 +21,7 @@ import { NO_USAGE, loadUsage, saveUsage, sumOf, usageUids, withUsageLock }
 import { BUSY_TEXT, despiteLease, isBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import {
-  PIN_REVOKED, endOfEntries, isPinName, pinName, pinXattr, pinsIn, pinsToRemove, readPin, unexpired,
+  PIN_REVOKED, endOfEntries, isPinName, pinEdit, pinName, pinsIn, pinsToRemove, readPin, unexpired,
   writePin,
 } from '../state/file_pins.js';
 import { addRequest, firstRequestIn, isRequestXattr } from '../state/stage_requests.js';
@@ -33,11 +32,11 @@ import { userError } from '../users/call.js';
 import type { Subject } from '../users/permissions.js';
 import { LivePermissions } from '../users/permissions.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { changeAll, editOpen } from '../volume/change_all.js';
+import { editInBatches, editOpen } from '../volume/change_all.js';
 import { Row, rowOf } from '../volume/row.js';
 import type { ReadOptions } from '../volume/row_pages.js';
-import { rowPages, withOpen } from '../volume/row_pages.js';
-import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
+import { withOpen } from '../volume/row_pages.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 
 export const NOT_OWNED = 'you do not own it, or it was deleted';
@@ -79,7 +78,7 @@ interface Access {
 
 interface Verdict {
   result: FileResult;
-  edit?: XattrEdit;
+  edit?: XattrEdit | null;
 }
 
 interface Step {
@@ -87,6 +86,15 @@ interface Step {
   /** For the row of a batch call. @returns null if the inode has to be opened */
   judge(row: Row): Verdict | null;
   single(file: Inode): Promise<FileResult>;
+}
+
+/** A step whose single calls fill a row, and judge it as that of a batch call. */
+function stepOf(read: (file: Inode) => Promise<Row>, judge: (row: Row) => Verdict): Step {
+  return { judge, async single(file) {
+    const { result, edit } = judge(await read(file));
+    if (edit) await editOpen(file, edit);
+    return result;
+  } };
 }
 
 const offlineBytesOf = ({ size, offlineBlocks }: InodeStat): number =>
@@ -142,8 +150,8 @@ export class UserFiles {
           : { files: 1, bytes, requests, firstBytes: bytes });
         return { result: {} };
       };
-      await this.each(this.inos, mayPin, { options: USAGE_ROWS, judge: count,
-        single: async (file) => count(await usageRowOf(file, uid)).result });
+      await this.each(this.inos, mayPin,
+        { options: USAGE_ROWS, ...stepOf((file) => usageRowOf(file, uid), count) });
 
       const need = [...needs.values()].reduce<Usage>(sumOf, planned ?? NO_USAGE);
       const { used, refusal } = await this.reserve(need, limits, planned !== undefined);
@@ -171,18 +179,13 @@ export class UserFiles {
     const allows = async (file: Subject): Promise<boolean> =>
       this.owns(file) || (isDirectory(file) && (uid === 0 || await hasPin(file)));
 
-    const judge = (row: Row): Verdict => {
+    const step = stepOf((file) => rowOf(null, file, { xattrs: isPinName }), (row) => {
       const remove = pinsToRemove(row.names('hidden'), uid);
       const [first] = isDirectory(row) ? [] : unexpired(pinsIn(row), ctx.now());
       const result = first === undefined ? {} : first.uid === 0 && uid !== 0
         ? { reason: "only root can remove root's pin" } : { bytes: row.posix.size };
       return { result, ...remove.length > 0 && { edit: { remove } } };
-    };
-    const single = async (file: Inode): Promise<FileResult> => {
-      const { result, edit = {} } = judge(await rowOf(null, file, { xattrs: isPinName }));
-      await editOpen(file, edit);
-      return result;
-    };
+    });
     const postpone = ({ ino }: Subject): FileResult => {
       files.add(ino);
       return {};
@@ -190,10 +193,10 @@ export class UserFiles {
 
     // Directories come first, or the keeper could pin their new files again.
     await this.each(this.inos, { allows, denied: NOT_OWNED }, {
-      judge: (row) => (isDirectory(row) ? judge(row) : { result: postpone(row) }),
-      single: async (file) => (isDirectory(file) ? await single(file) : postpone(file)),
+      judge: (row) => (isDirectory(row) ? step.judge(row) : { result: postpone(row) }),
+      single: async (file) => (isDirectory(file) ? await step.single(file) : postpone(file)),
     });
-    await this.each(files, this.ifOwned, { judge, single });
+    await this.each(files, this.ifOwned, step);
     await ctx.volume.sync();
     return this.reply;
   }
@@ -205,14 +208,13 @@ export class UserFiles {
     const mayRead = { denied: NOT_READABLE, allows: async (file: Subject) =>
       this.owns(file) || (file.posix.type === 'file' && await permissions.mayRead(file)) };
     const wanted = new Set<bigint>();
-    const judge = (row: Row): Verdict => {
+    const step = stepOf((file) => rowOf(null, file, { xattrs: isRequestXattr }), (row) => {
       const bytes = offlineBytesOf(row.stat);
       if (bytes > 0 && hasRequest(row, uid)) return { result: { bytes } };
       if (bytes > 0) wanted.add(row.ino);
       return { result: {} };
-    };
-    await this.each(this.inos, mayRead, { judge,
-      single: async (file) => judge(await rowOf(null, file, { xattrs: isRequestXattr })).result });
+    });
+    await this.each(this.inos, mayRead, step);
 
     if (wanted.size === 0) return this.reply;
     const [need, limits] = [{ ...NO_USAGE, requests: wanted.size }, await limitsOf(ctx, uid)];
@@ -228,14 +230,9 @@ export class UserFiles {
 
   /** The other files get their result. */
   async owned(inos: readonly bigint[]): Promise<bigint[]> {
-    const owned: bigint[] = [];
-    const note = ({ ino }: Subject): FileResult => {
-      owned.push(ino);
-      return {};
-    };
     await this.each(inos, this.ifOwned,
-      { judge: (row) => ({ result: note(row) }), single: (file) => Promise.resolve(note(file)) });
-    return owned;
+      { judge: () => ({ result: {} }), single: () => Promise.resolve({}) });
+    return inos.filter((ino) => this.results.get(ino)?.reason === undefined);
   }
 
   setResult(ino: bigint, result: FileResult): void {
@@ -256,9 +253,8 @@ export class UserFiles {
   private writePins(inos: Iterable<bigint>, access: Access, pinOf: (file: Subject) => FilePin):
   Promise<void> {
     return this.each(inos, access, {
-      judge: (row) => (isDirectory(row) ? null : { result: { bytes: row.posix.size },
-        edit: { set: [{ ...pinXattr(pinOf(row)), create: false }],
-          remove: row.xattrs.has(PIN_REVOKED) ? [PIN_REVOKED] : [] } }),
+      judge: (row) => (isDirectory(row) ? null
+        : { result: { bytes: row.posix.size }, edit: pinEdit(row, pinOf(row)) }),
       single: async (file) => {
         const next = isDirectory(file) ? await this.firstNewEntry(file) : undefined;
         await despiteLease(() => file.removeXattr(PIN_REVOKED));
@@ -294,38 +290,24 @@ export class UserFiles {
   }
 
   /** Sets the result of each inode. */
-  private async each(inos: Iterable<bigint>, access: Access, step: Step): Promise<void> {
-    const { ctx, results } = this;
+  private each(inos: Iterable<bigint>, access: Access, step: Step): Promise<void> {
     const judge = async (row: Row): Promise<Verdict | null> =>
       (await access.allows(row) ? step.judge(row) : { result: { reason: access.denied } });
-    const single = ({ ino }: { ino: bigint }): Promise<void> => this.single(ino, access, step);
 
-    const options = { ...step.options, batchOnly: true };
-    for await (const page of rowPages(ctx, new Set(inos), options)) {
-      this.stop.check();
-      const changes: { ino: bigint; change: XattrChange; result: FileResult }[] = [];
-      const others: { ino: bigint }[] = [];
-      for (const read of page) {
+    return editInBatches(this.ctx, this.stop, new Set(inos), {
+      options: step.options,
+      judge: async (row, ino) => {
         // The single calls report an error.
-        const row = read.needsOpen ? null : read.row;
-        const verdict = row && await judge(row).catch(ignoreUnlessFatal);
-        if (!row || !verdict) {
-          others.push(read);
-          continue;
-        }
+        const verdict = await judge(row).catch(ignoreUnlessFatal);
+        if (!verdict) return 'open';
 
         const { result, edit } = verdict;
-        if (edit === undefined) results.set(row.ino, result);
-        else changes.push({ ino: row.ino, result, change: { ...edit, ...row.expected } });
-      }
-
-      await changeAll(ctx, changes, {
-        batch: (calls, some) => calls.record(some.map(({ change }) => change)),
-        onBatched: ({ ino, result }) => { results.set(ino, result); },
-        single,
-      });
-      await forEachLimit(others, ctx.tuning.fileParallel, single);
-    }
+        if (edit) return { edit, onBatched: () => { this.setResult(ino, result); } };
+        this.setResult(ino, result);
+        return null;
+      },
+      single: (ino) => this.single(ino, access, step),
+    });
   }
 
   /** The access is checked first, because reading an open inode breaks its lease. */

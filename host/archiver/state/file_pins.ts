@@ -8,6 +8,7 @@
  *   - removing a pin moves the file in the meta index, so the release cursor visits it again
  */
 import { countOf, decodeJson, encodeJson, textOf } from '../../observe/archive/stored.js';
+import type { XattrEdit } from '../volume/change_all.js';
 import type { XattrRow } from '../volume/row.js';
 import { xattrRowOf } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
@@ -63,8 +64,14 @@ export async function endOfEntries(dir: Inode, onEntry?: () => void): Promise<bi
   return next;
 }
 
-export function pinXattr({ uid, ...value }: FilePin): { name: string; value: Uint8Array } {
-  return { name: pinName(uid), value: encodeJson(value) };
+export function pinXattr({ uid, ...value }: FilePin):
+{ name: string; value: Uint8Array; create: false } {
+  return { name: pinName(uid), value: encodeJson(value), create: false };
+}
+
+/** Gives an inode a pin, in place of the mark of a revoked one. */
+export function pinEdit(row: XattrRow, pin: FilePin): Required<XattrEdit> {
+  return { set: [pinXattr(pin)], remove: row.xattrs.has(PIN_REVOKED) ? [PIN_REVOKED] : [] };
 }
 
 export function writePin(file: Inode, pin: FilePin, only?: 'replace'): Promise<boolean> {

@@ -11,10 +11,12 @@
 import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
-import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags, readFlags }
+import type { XattrEdit } from '../volume/change_all.js';
+import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags }
   from '../volume/gateway.js';
 import type { Row } from '../volume/row.js';
-import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
+import { NO_STAT, rowOf } from '../volume/row.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
 import { ON_FILE } from './xattrs.js';
@@ -43,13 +45,13 @@ export interface StageRequest {
 
 export const requestName = (uid: number): string => `${REQUEST}${uid}`;
 
-async function isRequested(file: Inode): Promise<boolean> {
-  return (await readFlags(file) & STAGE_REQUESTED) !== 0n;
-}
-
 /** The xattrs that the functions of a row below need. */
 export const isRequestXattr = (name: string): boolean =>
   name === SAM_FLAGS || name === QUEUED || name.startsWith(REQUEST);
+
+/** A row for the functions below that need no attributes. */
+export const requestRowOf = (file: Inode): Promise<Row> =>
+  rowOf(null, file, { xattrs: isRequestXattr }, NO_STAT);
 
 export function isRequestedIn(row: Row): boolean {
   return (decodeFlags(row.xattr(SAM_FLAGS)) & STAGE_REQUESTED) !== 0n;
@@ -125,11 +127,12 @@ export async function readUnread(file: Inode): Promise<Unread | null> {
 }
 
 export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {
-  const [uids, value] = [await storedUids(file), encodeJson({ since })];
-  if (!await isRequested(file)) {
+  const [row, value] = [await requestRowOf(file), encodeJson({ since })];
+  const uids = uidsIn(row.names('hidden'));
+  if (!isRequestedIn(row)) {
     for (const name of uids.map(requestName)) {
       // A recent one may belong to a request that is about to set the flag.
-      const earlier = sinceOf(await file.getXattr(name)) ?? 0;
+      const earlier = sinceOf(row.xattr(name)) ?? 0;
       if (since - earlier > MINUTE_MS) await file.removeXattr(name);
     }
   } else if (uids.length === 0) {
@@ -141,8 +144,7 @@ export async function addRequest(file: Inode, uid: number, since: number): Promi
 }
 
 /** `addRequest` as one change. @returns null unless the file has no trace of another request */
-export function firstRequestIn(row: Row, uid: number, since: number):
-Pick<XattrChange, 'set'> | null {
+export function firstRequestIn(row: Row, uid: number, since: number): XattrEdit | null {
   if (isRequestedIn(row) || uidsIn(row.names('hidden')).length > 0) return null;
 
   const value = encodeJson({ since });
@@ -165,10 +167,10 @@ export async function removeRequests(file: Inode): Promise<void> {
 }
 
 /** @param uid null for all users @returns the xattrs of that user, and whether they are pending */
-function ownRequests(isFlagged: boolean, uids: readonly number[], uid: number | null):
-{ own: string[]; wasPending: boolean } {
-  return { own: uids.filter((each) => each === (uid ?? each)).map(requestName),
-    wasPending: isFlagged && (uid === null || (uids.length > 0 ? uids : [0]).includes(uid)) };
+function ownRequests(row: Row, uid: number | null): { own: string[]; wasPending: boolean } {
+  const isOwn = (each: number): boolean => each === (uid ?? each);
+  return { own: uidsIn(row.names('hidden')).filter(isOwn).map(requestName),
+    wasPending: requestsIn(row).some((request) => isOwn(request.uid)) };
 }
 
 /**
@@ -177,7 +179,7 @@ function ownRequests(isFlagged: boolean, uids: readonly number[], uid: number | 
  * @returns whether there was such a request
  */
 export async function withdrawRequest(file: Inode, uid: number | null): Promise<boolean> {
-  const { own, wasPending } = ownRequests(await isRequested(file), await storedUids(file), uid);
+  const { own, wasPending } = ownRequests(await requestRowOf(file), uid);
   for (const name of own) await file.removeXattr(name);
   if (!wasPending || (await storedUids(file)).length > 0) return wasPending;
 
@@ -189,13 +191,13 @@ export async function withdrawRequest(file: Inode, uid: number | null): Promise<
 
 /** `withdrawRequest` as one conditional change. @returns null if there is nothing to change */
 export function withdrawalIn(row: Row, uid: number | null):
-{ ino: bigint; change: XattrChange; wasPending: boolean } | null {
-  const uids = uidsIn(row.names('hidden'));
-  const { own, wasPending } = ownRequests(isRequestedIn(row), uids, uid);
+{ edit: XattrEdit; wasPending: boolean } | null {
+  const { own, wasPending } = ownRequests(row, uid);
   if (!wasPending && own.length === 0) return null;
 
-  const edit = !wasPending || own.length < uids.length ? { remove: own }
+  const hasOthers = own.length < uidsIn(row.names('hidden')).length;
+  const edit = !wasPending || hasOthers ? { remove: own }
     : { set: [flagsXattr(row, 0n, STAGE_REQUESTED)],
       remove: [...own, QUEUED].filter((name) => row.xattrs.has(name)) };
-  return { ino: row.ino, change: { ...edit, ...row.expected }, wasPending };
+  return { edit, wasPending };
 }

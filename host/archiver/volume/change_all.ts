@@ -6,11 +6,12 @@
  * never use the old verdict: they read the row again from the open inode, and judge it again.
  */
 import { forEachLimit } from '../../util/async.js';
+import type { Stop } from '../stop.js';
 import { isFatal } from '../stop.js';
 import type { Row, RowParts } from './row.js';
 import { rowOf } from './row.js';
-import type { Read, RowDeps } from './row_pages.js';
-import { PAGE_SCALE, byIno, withOpen } from './row_pages.js';
+import type { Item, Items, Read, ReadOptions, RowDeps } from './row_pages.js';
+import { PAGE_SCALE, byIno, rowPages, withOpen } from './row_pages.js';
 import type { BatchCalls, Inode, XattrChange } from './volume.js';
 
 export interface Executors<T> {
@@ -90,4 +91,42 @@ Promise<void> {
       }).catch((e: unknown) => fail(item, e));
     },
   });
+}
+
+/** What to do with a row: an edit, nothing, or the single calls. */
+export type RowVerdict = { edit: XattrEdit; onBatched?(): void } | null | 'open';
+
+export interface BatchEditor<T> {
+  options?: ReadOptions | undefined;
+  /** Gets only the rows of batch calls. */
+  judge(row: Row, item: T): RowVerdict | Promise<RowVerdict>;
+  /** For every inode that a batch call has not described, or has refused to change. */
+  single(ino: bigint, item: T): Promise<void>;
+}
+
+/** Reads and edits inodes whose single calls must work under a lease, or in a certain order. */
+export async function editInBatches<T extends Item>(d: RowDeps, stop: Stop, items: Items<T>,
+  editor: BatchEditor<T>): Promise<void> {
+  const single = ({ ino, item }: { ino: bigint; item: T }): Promise<void> =>
+    editor.single(ino, item);
+
+  for await (const page of rowPages(d, items, { ...editor.options, batchOnly: true })) {
+    stop.check();
+    const changes = [];
+    const others: Read<T>[] = [];
+    for (const read of page) {
+      const { ino, item } = read;
+      const row = read.needsOpen ? null : read.row;
+      const verdict = row && await editor.judge(row, item);
+      if (row === null || verdict === 'open') others.push(read);
+      else if (verdict !== null) changes.push({ ino, item, verdict, expected: row.expected });
+    }
+
+    await changeAll(d, changes, {
+      batch: (calls, some) => calls.record(some.map((c) => ({ ...c.verdict.edit, ...c.expected }))),
+      onBatched: ({ verdict }) => verdict.onBatched?.(),
+      single,
+    });
+    await forEachLimit(others, d.tuning.fileParallel, single);
+  }
 }

@@ -22,12 +22,8 @@ export function decodeFlags(value: Buffer | null): bigint {
   return /^\d{1,20}$/.test(text) ? BigInt(text) : 0n;
 }
 
-export async function readFlags(file: Inode): Promise<bigint> {
-  return decodeFlags(await file.getXattr(SAM_FLAGS));
-}
-
 export async function changeFlags(file: Inode, set: bigint, clear: bigint): Promise<void> {
-  const before = await readFlags(file);
+  const before = decodeFlags(await file.getXattr(SAM_FLAGS));
   const after = (before | set) & ~clear;
   if (after !== before) await file.setXattr(SAM_FLAGS, Buffer.from(String(after)));
 }
