@@ -23,7 +23,7 @@ import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import { PIN_REVOKED, decodePin, isPinName, pinName, pinXattr, readPin }
   from '../state/file_pins.js';
-import { NO_ROOM, addRequest, requestRowOf } from '../state/stage_requests.js';
+import { NO_ROOM, addRequest, requestEdit, requestRowOf } from '../state/stage_requests.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
@@ -238,7 +238,10 @@ class Review {
 
     const { ctx } = this;
     await editInBatches(ctx, ctx.stop, offline, {
-      judge: (row, { pin: { uid } }) => (needsRequest(row, uid) ? 'open' : null),
+      judge(row, { pin: { uid } }) {
+        const edit = needsRequest(row, uid) ? requestEdit(row, uid, ctx.now()) : null;
+        return edit && { edit };
+      },
       single: (ino, { pin: { uid } }) => this.withFile(ino, async (file) => {
         if (needsRequest(await requestRowOf(file), uid)) await addRequest(file, uid, ctx.now());
       }),

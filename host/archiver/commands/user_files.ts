@@ -24,7 +24,7 @@ import {
   PIN_REVOKED, endOfEntries, isPinName, pinEdit, pinName, pinsIn, pinsToRemove, readPin, unexpired,
   writePin,
 } from '../state/file_pins.js';
-import { addRequest, firstRequestIn, isRequestXattr } from '../state/stage_requests.js';
+import { addRequest, isRequestXattr, requestEdit } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
 import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -274,8 +274,7 @@ export class UserFiles {
       judge(row) {
         const result = resultOf(row, offlineBytesOf(row.stat));
         if (result.offlineBytes === 0) return { result };
-        const edit = firstRequestIn(row, uid, ctx.now());
-        return edit && { result, edit };
+        return { result, edit: requestEdit(row, uid, ctx.now()) };
       },
       async single(file) {
         const result = resultOf(file, await file.stat().then(offlineBytesOf, (e: unknown) => {

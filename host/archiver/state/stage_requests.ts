@@ -12,7 +12,7 @@ import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, decodeFlags }
+import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, changedFlags, decodeFlags }
   from '../volume/gateway.js';
 import type { Row } from '../volume/row.js';
 import { NO_STAT, rowOf } from '../volume/row.js';
@@ -126,37 +126,44 @@ export async function readUnread(file: Inode): Promise<Unread | null> {
   return mark && unreadFrom(mark, await file.stat());
 }
 
-export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {
-  const [row, value] = [await requestRowOf(file), encodeJson({ since })];
-  const uids = uidsIn(row.names('hidden'));
-  if (!isRequestedIn(row)) {
-    for (const name of uids.map(requestName)) {
-      // A recent one may belong to a request that is about to set the flag.
-      const earlier = sinceOf(row.xattr(name)) ?? 0;
-      if (since - earlier > MINUTE_MS) await file.removeXattr(name);
-    }
-  } else if (uids.length === 0) {
-    await file.setXattr(requestName(0), value, 'create');
+/** The xattrs of earlier requests that a new request removes, and those that must then exist. */
+function requestNames(row: Row, uid: number, since: number): { stale: string[]; wanted: string[] } {
+  const stored = uidsIn(row.names('hidden')).map(requestName);
+  if (isRequestedIn(row)) {
+    const uids = stored.length === 0 && uid !== 0 ? [0, uid] : [uid];
+    return { stale: [], wanted: uids.map(requestName) };
   }
-  await file.setXattr(requestName(uid), value, 'create');
+
+  // A recent one may belong to a request that is about to set the flag.
+  const stale = stored.filter((name) => since - (sinceOf(row.xattr(name)) ?? 0) > MINUTE_MS);
+  return { stale, wanted: [requestName(uid)] };
+}
+
+export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {
+  const { stale, wanted } = requestNames(await requestRowOf(file), uid, since);
+  const value = encodeJson({ since });
+  for (const name of stale) await file.removeXattr(name);
+  for (const name of wanted) await file.setXattr(name, value, 'create');
   await changeFlags(file, STAGE_REQUESTED, STAGE_FAILED);
   await file.setXattr(QUEUED, value, 'create');
 }
 
-/** `addRequest` as one change. @returns null unless the file has no trace of another request */
-export function firstRequestIn(row: Row, uid: number, since: number): XattrEdit | null {
-  if (isRequestedIn(row) || uidsIn(row.names('hidden')).length > 0) return null;
-
+/** `addRequest` as one conditional change. @returns null if there is nothing to change */
+export function requestEdit(row: Row, uid: number, since: number): XattrEdit | null {
+  const { stale, wanted } = requestNames(row, uid, since);
   const value = encodeJson({ since });
-  return { set: [{ name: requestName(uid), value, create: true },
-    flagsXattr(row, STAGE_REQUESTED, STAGE_FAILED),
-    ...row.xattrs.has(QUEUED) ? [] : [{ name: QUEUED, value, create: true }]] };
+  const created = [...wanted, QUEUED]
+    .filter((name) => stale.includes(name) || !row.xattrs.has(name))
+    .map((name) => ({ name, value, create: false }));
+
+  const set = [...created, ...flagsXattrs(row, STAGE_REQUESTED, STAGE_FAILED)];
+  return set.length === 0 ? null : { set, remove: stale.filter((name) => !wanted.includes(name)) };
 }
 
-function flagsXattr(row: Row, set: bigint, clear: bigint):
-{ name: string; value: Buffer; create: boolean } {
-  const flags = (decodeFlags(row.xattr(SAM_FLAGS)) | set) & ~clear;
-  return { name: SAM_FLAGS, value: Buffer.from(String(flags)), create: false };
+/** `changeFlags` as part of an edit. */
+function flagsXattrs(row: Row, set: bigint, clear: bigint): Required<XattrEdit>['set'] {
+  const value = changedFlags(row.xattr(SAM_FLAGS), set, clear);
+  return value === null ? [] : [{ name: SAM_FLAGS, value, create: false }];
 }
 
 /** For a file whose requests have been served, or have failed. */
@@ -197,7 +204,7 @@ export function withdrawalIn(row: Row, uid: number | null):
 
   const hasOthers = own.length < uidsIn(row.names('hidden')).length;
   const edit = !wasPending || hasOthers ? { remove: own }
-    : { set: [flagsXattr(row, 0n, STAGE_REQUESTED)],
+    : { set: flagsXattrs(row, 0n, STAGE_REQUESTED),
       remove: [...own, QUEUED].filter((name) => row.xattrs.has(name)) };
   return { edit, wasPending };
 }

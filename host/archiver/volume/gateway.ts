@@ -22,10 +22,16 @@ export function decodeFlags(value: Buffer | null): bigint {
   return /^\d{1,20}$/.test(text) ? BigInt(text) : 0n;
 }
 
-export async function changeFlags(file: Inode, set: bigint, clear: bigint): Promise<void> {
-  const before = decodeFlags(await file.getXattr(SAM_FLAGS));
+/** @returns the new value of the xattr; null if no bit changes */
+export function changedFlags(value: Buffer | null, set: bigint, clear: bigint): Buffer | null {
+  const before = decodeFlags(value);
   const after = (before | set) & ~clear;
-  if (after !== before) await file.setXattr(SAM_FLAGS, Buffer.from(String(after)));
+  return after === before ? null : Buffer.from(String(after));
+}
+
+export async function changeFlags(file: Inode, set: bigint, clear: bigint): Promise<void> {
+  const value = changedFlags(await file.getXattr(SAM_FLAGS), set, clear);
+  if (value !== null) await file.setXattr(SAM_FLAGS, value);
 }
 
 /** The gateway keeps the parts of multipart uploads below `.sgwtmp`. */

@@ -6,6 +6,7 @@ import type { BatchReply } from '../../../host/archiver/commands/user_files.js';
 import { UserFiles } from '../../../host/archiver/commands/user_files.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { usersOf } from '../../../host/archiver/policy/users.js';
+import { requestName } from '../../../host/archiver/state/stage_requests.js';
 import { ON_STATE } from '../../../host/archiver/state/xattrs.js';
 import { HOUR_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
@@ -290,4 +291,35 @@ void t.test('on a full device, pins stay and a writer gets ENOSPC', async (t) =>
   })(), 2 * MINUTE_MS), { code: 'ENOSPC' });
   t.ok(written > 500_000);
   t.strictSame(s.offline('a1', 'a2'), ['a2']);
+});
+
+void t.test('requests for pinned and already requested files open no inode', async (t) => {
+  const s = await Scene.start(policyOf('on'));
+  await s.write('f');
+  await s.clock.advance(MINUTE_MS);
+  await s.once();
+  const node = Object.assign(s.mount.find('f'), { uid: ALICE.uid, mode: 0o100644 });
+  const volume = s.mount.volume();
+  const requesters = (): string[] =>
+    [...node.xattrs.keys()].flatMap((name) => /\.request\.(\d+)$/.exec(name)?.[1] ?? []).sort();
+
+  await s.with(async (ctx) => {
+    await new UserFiles(ctx, ALICE, ctx.stop, [node.ino]).pin({ forMs: null });
+    volume.releaseRange(node, 0, 8192);
+    s.mount.setXattr('f', requestName(BOB.uid), encodeJson({ since: 0 }));
+    await volume.sync();
+
+    const open = volume.open.bind(volume);
+    let opens = 0;
+    volume.open = (ino) => {
+      if (ino === node.ino) opens++;
+      return open(ino);
+    };
+    await reviewPins(ctx);
+    t.strictSame([s.flags('f'), requesters()], ['1', [String(ALICE.uid)]], 'an old xattr goes');
+    await new UserFiles(ctx, BOB, ctx.stop, [node.ino]).requestStage();
+    await new UserFiles(ctx, ALICE, ctx.stop, [node.ino]).pin({ forMs: null });
+    t.strictSame(requesters(), [ALICE.uid, BOB.uid].map(String).sort());
+    t.equal(opens, 0);
+  }, volume);
 });
