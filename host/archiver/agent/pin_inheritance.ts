@@ -93,7 +93,11 @@ export class Inheritance {
       },
       single: (ino) => this.onOpen(ino, async (file) => {
         const edit = this.applies(file.posix) && this.judge(await usageRowOf(file, uid), pin);
-        if (edit && await editOpen(file, edit)) noteEdited(file, edit);
+        if (!edit) return;
+
+        // The mark goes first, because a retry skips a file that has its pin.
+        for (const name of edit.remove ?? []) await file.removeXattr(name);
+        if (await editOpen(file, { ...edit, remove: [] })) noteEdited(file, edit);
       }),
     });
     return pinned;

@@ -6,11 +6,13 @@ import type { BatchReply } from '../../../host/archiver/commands/user_files.js';
 import { UserFiles } from '../../../host/archiver/commands/user_files.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { usersOf } from '../../../host/archiver/policy/users.js';
+import { PIN_REVOKED, pinName } from '../../../host/archiver/state/file_pins.js';
 import { requestName } from '../../../host/archiver/state/stage_requests.js';
 import { ON_STATE } from '../../../host/archiver/state/xattrs.js';
 import { HOUR_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { encodeJson, nowMs } from '../../../host/observe/archive/stored.js';
+import { errnoError } from '../../../host/observe/errors.js';
 import { ONE, Scene, bytesOf } from '../scene.js';
 import { SimVolume } from '../sim_volume.js';
 import { ALICE, BOB, ROOT, STAFF, TestServer } from './in_process.js';
@@ -322,4 +324,25 @@ void t.test('requests for pinned and already requested files open no inode', asy
     t.strictSame(requesters(), [ALICE.uid, BOB.uid].map(String).sort());
     t.equal(opens, 0);
   }, volume);
+});
+
+void t.test('an error leaves no inherited pin beside the mark of a revoked one', async (t) => {
+  const s = await Scene.start(policyOf('on'));
+  const volume = s.mount.volume();
+  volume.batch = null;
+  const isMarked = (): boolean => s.mount.find('p/new').xattrs.has(PIN_REVOKED);
+  const isPinned = (): boolean => s.mount.find('p/new').xattrs.has(pinName(0));
+
+  await s.with(async (ctx) => {
+    await new UserFiles(ctx, ROOT, ctx.stop, [s.mount.mkdir('p').ino]).pin({ forMs: null });
+    await s.mount.write('p/new', bytesOf('new'));
+    s.mount.setXattr('p/new', PIN_REVOKED, encodeJson({}));
+    volume.onStep = (op) => (op === `removexattr ${PIN_REVOKED}`
+      ? Promise.reject(errnoError('ENOSPC')) : Promise.resolve());
+    await t.rejects(reviewPins(ctx), { code: 'ENOSPC' });
+
+    volume.onStep = () => Promise.resolve();
+    await reviewPins(ctx);
+  }, volume);
+  t.strictSame([isPinned(), isMarked()], [true, false]);
 });
