@@ -24,6 +24,9 @@ function cannotOpen(path: Buffer): (e: unknown) => never {
 
 export function runVerifySource(args: Args, io: CommandIo, sourceText: string): Promise<number> {
   if (args.flag('online')) throw new UsageError('give either --online or --source');
+  if (args.values('source').length > 1) {
+    throw new UsageError('give --source once, and run the command for each source');
+  }
   if (args.rest().length !== 1) {
     throw new UsageError('give the one directory of the volume that SOURCE was copied to');
   }

@@ -120,6 +120,7 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
       [[rig.path('absent'), dir], /cannot open '.*absent': No such file/],
       [[source, join(dir, 'thesis')], /is not a directory of the volume/],
       [[source, dir, '--online'], /either --online or --source/],
+      [[rig.path('absent'), '--source', source, dir], /give --source once/],
       [[source], /give the one directory/],
     ];
     for (const [args, err] of refusals) {
