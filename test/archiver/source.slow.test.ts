@@ -396,7 +396,7 @@ void t.test('a volume that has lost the archive to another one cannot compare', 
   await t.rejects(site.compare(stale.volume()), { code: 'ARCHIVE_NOT_OWNER' });
 });
 
-void t.test('another mount of the volume is no source', async (t) => {
+void t.test('an NFS export of the volume is no source', async (t) => {
   const site = await Site.archived(t);
   const own = { ino: ROOT_INO, ctimeNs: site.s.mount.find('').ctimeNs };
   site.patchSource = ({ file }) => {

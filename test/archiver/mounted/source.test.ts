@@ -128,6 +128,15 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     }
   });
 
+  await t.test('a directory in another mount of the volume is no source', async (t) => {
+    const second = rig.path('second');
+    fs.mkdirSync(second);
+    rig.must('mount', '-o', `metadev_path=${rig.meta}`, rig.data, second);
+    const result = await archive('verify', '--source', join(second, 'old/moved'), dir);
+    rig.must('umount', second);
+    t.match(result, { status: 2, err: /is in the volume itself/ });
+  });
+
   await t.test('a tape target that cannot be listed fails the comparison', async (t) => {
     tape.deleteIndex();
     t.match(await archive('verify', '--source', join(source, 'moved'), join(dir, 'moved')),

@@ -7,7 +7,9 @@
  *   - memory depends on the depth of the tree, not on the size of a directory, unless the mount
  *     cannot look up a name by inode number
  */
+import { Filesystem } from '../../../api/filesystem.js';
 import { pathText } from '../../../env/os/path_bytes.js';
+import { pathOfFd } from '../../../env/os/tree_calls.js';
 import type { Directory } from '../../restore/directory.js';
 import { unless } from '../../restore/directory.js';
 import type { TreeStat } from '../../restore/tree.js';
@@ -35,6 +37,8 @@ export type Step = Pair | SourceEntry & { finished?: Directory };
 
 export class SourceWalk implements AsyncDisposable {
   private readonly open = new Set<Directory>();
+  /** The device numbers of the file systems that are known not to be the volume. */
+  private readonly otherDevs = new Set<bigint>();
 
   constructor(private readonly ctx: Context, private readonly volumeDev: bigint) {}
 
@@ -52,7 +56,7 @@ export class SourceWalk implements AsyncDisposable {
 
   /**
    * A file that is compared with itself would be staged, and erasing the source would delete it.
-   * Another mount of the volume has its own device number, but the same inode and ctime.
+   * An NFS export of the volume has its own device number, but the same inode and ctime.
    */
   checkIsOutside(path: Buffer, source: TreeStat, ino: bigint, own: PosixStat): void {
     const isItself = source.ino === ino && source.ctimeNs === own.ctimeNs;
@@ -68,6 +72,17 @@ export class SourceWalk implements AsyncDisposable {
     for (const source of this.open) await this.finish(source);
   }
 
+  /** Another mount of the volume has its own device number, but the same fsid. */
+  private async checkFsid(path: Buffer, { file }: Directory, dev: bigint): Promise<void> {
+    if (this.otherDevs.has(dev)) return;
+
+    await using fs = await Filesystem.open(pathOfFd(file.fd)).catch(sourceError);
+    // Only scoutfs has this ioctl.
+    const stat = await fs.stat().catch(() => null);
+    if (stat?.fsid === (await this.ctx.volume.stat()).fsid) throw sourceInVolume(pathText(path));
+    this.otherDevs.add(dev);
+  }
+
   private async *entries(source: Directory, ino: bigint, path: Buffer):
   AsyncGenerator<Step, Result> {
     await using own = await this.ctx.volume.open(ino);
@@ -76,6 +91,7 @@ export class SourceWalk implements AsyncDisposable {
 
     const before = await source.file.inode().catch(sourceError);
     this.checkIsOutside(path, before, ino, own.posix);
+    await this.checkFsid(path, source, before.dev);
 
     const lookUp = this.lookUpIn(own);
     for await (const { name, type } of listing(source)) {
