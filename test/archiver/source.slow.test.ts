@@ -373,6 +373,22 @@ void t.test('an incomplete entry in the catalogue fails the comparison', async (
   t.match(await site.compare(), { length: 1, 0: /^unarchived dir: its entry in the catalogue/ });
 });
 
+void t.test('so does an incomplete entry that is made during the comparison', async (t) => {
+  const site = await Site.archived(t);
+  const { mount } = site.s;
+  fs.mkdirSync(site.path('late'));
+  site.patchSource = ({ file }) => {
+    const entries = file.entries.bind(file);
+    file.entries = () => {
+      mount.mkdir('late');
+      const value = Buffer.alloc(65_535);
+      for (let nr = 0; nr < 520; nr++) mount.find('late').xattrs.set(`user.${nr}`, value);
+      return entries();
+    };
+  };
+  t.match(await site.compare(), { length: 1, 0: /^unarchived late: its entry in the catalogue/ });
+});
+
 void t.test('entries from before init need the first base', async (t) => {
   const s = new Scene(false);
   const site = await Site.start(t, undefined, s);

@@ -93,7 +93,6 @@ export class SourceComparison {
     if (missing !== undefined) throw errnoError('EIO', missing.message);
 
     await ctx.checkOwner();
-    // This part also shows which entries the catalogue cannot store completely.
     const problem = await writeCatalogue(ctx);
     if (problem !== null) ctx.log.warn(problem);
   }

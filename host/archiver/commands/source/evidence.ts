@@ -92,11 +92,13 @@ async function objectionTo(ctx: Context, evidence: Evidence, view: FileView | nu
 
 /** Reports each of the entries, which are `same` so far. @throws NOT_OWNER */
 export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[],
-  report: (entry: SourceEntry) => void, attempt = 0): Promise<void> {
+  report: (entry: SourceEntry) => void, attempt = 1): Promise<void> {
+  // Only a part shows which entries are incomplete, and the survey shows what a failure affects.
+  await writeCatalogue(ctx);
   const evidence = await Evidence.gather(ctx);
   // Unlike a release, it needs the catalogue on a trial volume too, and for every type of inode.
   const survey = await ctx.catalogue.survey();
-  const uncatalogued = new Map<SourceEntry, Objection>();
+  const uncatalogued: SourceEntry[] = [];
 
   for await (const page of inBatches(entries, ctx.tuning.callInodes)) {
     const read = await readInodes(ctx, page.flatMap(({ ino, file }) => (file ? ino : [])));
@@ -107,16 +109,10 @@ export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[
 
     await forEachLimit(page, ctx.tuning.fileParallel, async (entry) => {
       const objection: Objection | null = await judge(entry).catch(unreadable);
-      if (objection?.needsPart === true) uncatalogued.set(entry, objection);
+      if (objection?.needsPart === true && attempt < CATALOGUE_ATTEMPTS) uncatalogued.push(entry);
       else report(objection === null ? entry : { ...entry, ...objection });
     });
   }
-  if (uncatalogued.size === 0) return;
 
-  if (attempt < CATALOGUE_ATTEMPTS) {
-    // The next attempt shows which files a failure affects.
-    await writeCatalogue(ctx);
-    return checkEvidence(ctx, [...uncatalogued.keys()], report, attempt + 1);
-  }
-  for (const [entry, objection] of uncatalogued) report({ ...entry, ...objection });
+  if (uncatalogued.length > 0) await checkEvidence(ctx, uncatalogued, report, attempt + 1);
 }
