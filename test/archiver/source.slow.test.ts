@@ -14,6 +14,7 @@ import { Directory } from '../../host/archiver/restore/directory.js';
 import { BUSY, CONFLICT } from '../../host/archiver/state/record.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { ROOT_INO } from '../../host/archiver/volume/volume.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { tempDir } from '../lib/shared.js';
 import { KEYS } from './codec_rig.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
@@ -321,9 +322,26 @@ void t.test('an error on either side affects only its entry', async (t) => {
   t.strictSame(await site.compare(failing(site.s, 'a', 'stat', 'EIO', () => site.isWalking)),
     ['unreadable a: injected EIO']);
 
-  const lines = await site.compare(site.interrupted('a', () => { fs.rmSync(site.path('a')); }));
-  t.strictSame(lines, ['unreadable a: cannot read the source: No such file or directory']);
+  site.patchSource = (top) => {
+    const openEntry = top.openEntry.bind(top);
+    top.openEntry = (name) =>
+      (String(name) === 'a' ? Promise.reject(errnoError('EACCES')) : openEntry(name));
+  };
+  t.strictSame(await site.compare(), ['unreadable a: cannot read the source: Permission denied']);
   t.ok(site.same.includes('b'));
+});
+
+void t.test('a source file that is truncated or deleted meanwhile has changed', async (t) => {
+  const site = await Site.archived(t, `${ONE.replace('[{', '[{match: a, copies: []}, {')}${ON_DEMAND}`);
+  const expected = ['changed a: it changed in the source during the comparison'];
+  const volume = site.s.mount.volume();
+  volume.onStep = (op) => {
+    if (op === 'read' && site.isWalking) fs.truncateSync(site.path('a'), 1);
+  };
+  t.strictSame(await site.compare(volume), expected);
+
+  t.strictSame(await site.compare(site.interrupted('a', () => { fs.rmSync(site.path('a')); })),
+    expected);
 });
 
 void t.test('the catalogue gets what it lacks', async (t) => {

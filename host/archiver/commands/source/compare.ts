@@ -14,6 +14,7 @@ import { constants } from '../../../env/os/tree_calls.js';
 import { errnoError } from '../../../observe/errors.js';
 import { forEachLimit, inBatches, mapAhead } from '../../../util/async.js';
 import type { Directory, RealFile } from '../../restore/directory.js';
+import { unless } from '../../restore/directory.js';
 import type { TreeStat } from '../../restore/tree.js';
 import type { Context } from '../../store/context.js';
 import { missingDrives } from '../../store/drives.js';
@@ -115,7 +116,9 @@ export class SourceComparison {
     if (own === null) return MISSING;
     const { posix, target, view } = own;
 
-    await using entry = await parent.openEntry(name).catch(sourceError);
+    await using entry = await unless(parent.openEntry(name), 'ENOENT').catch(sourceError);
+    if (entry === null) return CHANGED_IN_SOURCE;
+
     const stat = await entry.inode().catch(sourceError);
     this.walk.checkIsOutside(path, stat, ino, posix);
     if (((Number(stat.mode) ^ posix.mode) & constants.S_IFMT) !== 0) return OTHER_TYPE;
@@ -147,10 +150,12 @@ export class SourceComparison {
     const checksums =
       isExempt ? await this.contents.onlineChecksums(ino, size) : record?.segments ?? [];
     await using file = await entry.reopen().catch(sourceError);
-    const isEqual = await this.contents.matches(file.fd, size, checksums).catch(sourceError);
+    const isEqual =
+      await unless(this.contents.matches(file.fd, size, checksums), 'ENODATA').catch(sourceError);
 
     const after = await entry.inode().catch(sourceError);
     if (after.ctimeNs !== before.ctimeNs || after.size !== before.size) return CHANGED_IN_SOURCE;
+    if (isEqual === null) throw errnoError('EIO', 'the source has fewer bytes than its size');
     if (isEqual && isExempt) return { outcome: 'exempt' };
     if (isEqual) return { outcome: 'same', file: { size, record } };
     return before.mtimeNs === view.posix.mtimeNs ? { outcome: 'differs' }

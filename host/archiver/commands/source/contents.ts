@@ -26,7 +26,7 @@ export class SourceContents {
     this.readers = new Gate(ctx.tuning.fileParallel);
   }
 
-  /** @param checksums ascending */
+  /** @param checksums ascending. @throws ENODATA if the file is shorter than `size` */
   async matches(fd: number, size: number, checksums: readonly Checksum[]): Promise<boolean> {
     let isSame = true as boolean;
     await forEachLimit(checksums, this.ctx.tuning.fileParallel, (range) =>

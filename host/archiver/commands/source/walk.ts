@@ -114,7 +114,7 @@ export class SourceWalk implements AsyncDisposable {
 
   private async *descend(pair: Pair): AsyncGenerator<Step> {
     const { path, ino, parent, name } = pair;
-    const source = await unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP')
+    const source = await unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP', 'ENOENT')
       .catch(sourceError).catch(unreadable);
 
     if (source === null) yield pair;
