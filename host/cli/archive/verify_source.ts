@@ -60,7 +60,6 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
       () => comparison.run(source, paceOutput)).catch((e: unknown) => {
       throw ctx.stop.stopped ? errnoError('EINTR', 'the policy has changed; start again') : e;
     });
-    await ctx.volume.sync();
 
     const { same, ...others } = counts;
     const passed = problem === null && Object.values(others).every((count) => count === 0);
