@@ -24,6 +24,9 @@ function cannotOpen(path: Buffer): (e: unknown) => never {
 
 export function runVerifySource(args: Args, io: CommandIo, sourceText: string): Promise<number> {
   if (args.flag('online')) throw new UsageError('give either --online or --source');
+  if (args.values('source').length > 1) {
+    throw new UsageError('give --source once, and run the command for each source');
+  }
   if (args.rest().length !== 1) {
     throw new UsageError('give the one directory of the volume that SOURCE was copied to');
   }
@@ -57,7 +60,6 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
       () => comparison.run(source, paceOutput)).catch((e: unknown) => {
       throw ctx.stop.stopped ? errnoError('EINTR', 'the policy has changed; start again') : e;
     });
-    await ctx.volume.sync();
 
     const { same, ...others } = counts;
     const passed = problem === null && Object.values(others).every((count) => count === 0);

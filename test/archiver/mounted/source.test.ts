@@ -120,11 +120,21 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
       [[rig.path('absent'), dir], /cannot open '.*absent': No such file/],
       [[source, join(dir, 'thesis')], /is not a directory of the volume/],
       [[source, dir, '--online'], /either --online or --source/],
+      [[rig.path('absent'), '--source', source, dir], /give --source once/],
       [[source], /give the one directory/],
     ];
     for (const [args, err] of refusals) {
       t.match(await archive('verify', '--source', ...args), { status: 2, out: /^$/, err });
     }
+  });
+
+  await t.test('a directory in another mount of the volume is no source', async (t) => {
+    const second = rig.path('second');
+    fs.mkdirSync(second);
+    rig.must('mount', '-o', `metadev_path=${rig.meta}`, rig.data, second);
+    const result = await archive('verify', '--source', join(second, 'old/moved'), dir);
+    rig.must('umount', second);
+    t.match(result, { status: 2, err: /is in the volume itself/ });
   });
 
   await t.test('a tape target that cannot be listed fails the comparison', async (t) => {
