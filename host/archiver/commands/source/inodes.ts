@@ -1,4 +1,8 @@
-/** Reads the volume's side of a comparison with a source. */
+/**
+ * Reads the volume's side of a comparison with a source.
+ *
+ * Invariant: the error of one inode rejects only its own promise.
+ */
 import type { Context } from '../../store/context.js';
 import type { FileView } from '../../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../../store/inspect.js';
@@ -23,7 +27,6 @@ export async function readInodes(ctx: Context, inos: readonly bigint[]): Promise
   const reads = new Map<bigint, Read>();
   for await (const read of readRows(ctx, inos, PARTS)) reads.set(read.ino, read);
 
-  // The error of one inode rejects only its own promise.
   return (ino) => Promise.resolve(reads.get(ino) as Read).then(({ row }) =>
     row && { posix: row.posix, target: row.target, view: inspectRow(ctx, row) });
 }
