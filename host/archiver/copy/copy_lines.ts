@@ -13,10 +13,9 @@ import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { Row } from '../volume/row.js';
-import { rowOf } from '../volume/row.js';
 import type { Read } from '../volume/row_pages.js';
 import { rowPages } from '../volume/row_pages.js';
-import type { Inode, XattrChange } from '../volume/volume.js';
+import type { XattrChange } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 
 /** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
@@ -58,8 +57,8 @@ export class CopyLines {
   constructor(private readonly ctx: Context) {}
 
   /** Call it before the last check that the file is unchanged. */
-  async describe(file: Inode, c: Candidate): Promise<void> {
-    this.add(await rowOf(this.ctx.volume, file, LINE_PARTS), c);
+  async describe(row: Row, c: Candidate): Promise<void> {
+    this.add(row, c);
     await this.describeAncestors();
   }
 

@@ -8,7 +8,6 @@
  * Invariant: a gap overlaps the data of every member that the object lacks, including the members
  * of deleted files, whose offsets are unknown. Otherwise the copy would claim to have them.
  */
-import { errnoError } from '../../observe/errors.js';
 import { memberIn } from '../copy/copy.js';
 import type { Member as Header } from '../format/container.js';
 import type { Gap } from '../format/container_repack.js';
@@ -53,7 +52,6 @@ Promise<Entry | null> {
     await withOpen(ctx.volume, ino, (file) => isOnline(file, segment)) === true);
   const view = isReadable ? inspectRow(ctx, row) : null;
   if (view?.record?.segments.some((s) => s.container === segment.container) !== true) return null;
-  if (row.hasUnlistedXattrs) throw errnoError('E2BIG', `cannot list the xattrs of inode ${ino}`);
 
   const { record, paths } = view;
   const isWholeFile = segment.length === record.size;
