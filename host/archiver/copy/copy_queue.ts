@@ -68,7 +68,6 @@ export class CopyQueue {
   /** Waiting or being copied. */
   private readonly entries = new Map<bigint, Entry>();
   private readonly jobs = new Set<Promise<void>>();
-  private lastSmall: { copies: readonly string[]; lane: Lane } | null = null;
   private isDraining = false;
 
   /**
@@ -179,17 +178,14 @@ export class CopyQueue {
     // A sparse file can need hundreds of containers, however little data it has.
     let sizeClass = this.isPacked(c) ? 0 : 1;
     while (cost > CLASS_FACTOR ** (sizeClass + 1)) sizeClass++;
-    const isSmall = sizeClass === 0;
-    if (isSmall && this.lastSmall?.copies === c.copies) return this.lastSmall.lane;
-
     const targets = [...c.copies].sort().join();
     const key = `${targets} ${sizeClass} ${this.isPacked(c)}`;
+    const isSmall = sizeClass === 0;
     const lane = this.lanes.get(key) ?? {
       key, copies: c.copies, isSmall, waiting: new Set(), jobs: 0, files: 0, bytes: 0,
       copier: this.copierFor(c.copies, isSmall),
     };
     this.lanes.set(key, lane);
-    if (isSmall) this.lastSmall = { copies: c.copies, lane };
     return lane;
   }
 

@@ -31,17 +31,10 @@ function extremeOf(all: readonly Delays[], pick: (...values: number[]) => number
     maxDelayMs: pick(...all.map(({ maxDelayMs }) => maxDelayMs)) };
 }
 
-const known = new WeakMap<Placement, { policy: Policy; delays: Delays }>();
-
 /** A file with several names has the shortest delays of their rules. */
 export function delaysOf(policy: Policy, placement: Placement): Delays {
-  const entry = known.get(placement);
-  if (entry?.policy === policy) return entry.delays;
-
   const rules = placement.rules.flatMap((index) => policy.rules[index] ?? []);
-  const delays = extremeOf(delaysOfRules(policy, rules), Math.min);
-  known.set(placement, { policy, delays });
-  return delays;
+  return extremeOf(delaysOfRules(policy, rules), Math.min);
 }
 
 export function shortestDelays(policy: Policy): Delays {
