@@ -49,7 +49,8 @@ function withRecord(line: InodeLine | string, { record, xattrs }: Copied): strin
 export class CopyLines {
   /** As text, a line takes less memory. That is for a short one of the version that is copied. */
   private readonly files = new Map<bigint, InodeLine | string>();
-  private readonly directories = new Map<number, InodeLine | null>([[ROOT_INO, null]]);
+  /** As text, because a name in a row keeps the whole reply of its batch call in memory. */
+  private readonly directories = new Map<number, string | null>([[ROOT_INO, null]]);
   /** The directories that have an entry there, and are still to be read. */
   private readonly unread: bigint[] = [];
   private textBytes = 0;
@@ -95,13 +96,13 @@ export class CopyLines {
     const nowMs = this.ctx.now();
     await storeBatch(this.ctx.volume, first.record.segments[0]?.container ?? first.file.ino, nowMs,
       copies.reduce((min, { file }) => Math.min(min, file.sinceMs), nowMs),
-      [...directories.map(encodeLine), ...lines]);
+      [...directories, ...lines]);
   }
 
   private addDirectory(read: Read): void {
     try {
       const line = this.bounded(describeRow(read.row));
-      this.directories.set(Number(read.ino), line);
+      this.directories.set(Number(read.ino), line && encodeLine(line));
       if (line !== null) this.noteParents(line);
     } catch (e) {
       // The catalogue reports an unreadable directory. Its files are copied nevertheless.
