@@ -2,10 +2,13 @@
 import t from 'tap';
 import { Roster } from '../../host/archiver/agent/roster.js';
 import { Workers } from '../../host/archiver/agent/workers.js';
-import { PART_LIMITS } from '../../host/archiver/catalogue/collector.js';
+import { Children } from '../../host/archiver/catalogue/children.js';
+import { Collector, PART_LIMITS } from '../../host/archiver/catalogue/collector.js';
+import { planInterim } from '../../host/archiver/catalogue/interim.js';
 import { loadBatches } from '../../host/archiver/catalogue/journal.js';
 import { decodeLine, encodeLine } from '../../host/archiver/catalogue/line.js';
-import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
+import { openStateFile } from '../../host/archiver/catalogue/state.js';
+import { ALL_SHARES, START } from '../../host/archiver/state/cursor.js';
 import { parseRecordName, referenceName } from '../../host/archiver/state/record.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import { errnoError } from '../../host/observe/errors.js';
@@ -113,4 +116,28 @@ void t.test('a record that waits for an inode lock does not delay the others', a
   await copyStep(s, volume);
   t.strictSame(copiedMeanwhile, ['rewritten']);
   t.strictSame(s.copied('locked'), ['locked']);
+});
+
+void t.test('the comparison with the journal keeps no xattrs of users in memory', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('same', 'renamed');
+  const [same, renamed] = [s.mount.find('same'), s.mount.find('renamed')];
+  for (const { xattrs } of [same, renamed]) xattrs.set('user.large', Buffer.alloc(60_000, 'x'));
+  await copyStep(s, s.mount.volume());
+  s.mount.rename('renamed', 'new');
+
+  await s.with(async (ctx) => {
+    const { volume, tuning } = ctx;
+    const { batches } = await loadBatches(volume, PART_LIMITS, ctx.now());
+    await using file = await openStateFile(volume, 'children');
+    const collector = new Collector({ volume, tuning, limits: PART_LIMITS, cursor: START,
+      children: new Children(file, ctx.effects.random), deferred: new Map(), ignored: new Set(),
+      journal: batches.flatMap(({ lines }) => lines) });
+    await collector.addJournalled();
+
+    t.ok(collector.part.textBytes > 120_000, 'the part has the xattrs');
+    t.ok([...collector.journalled.values()].join('').length < 4096, 'the comparison has not');
+    const missed = planInterim(batches, collector.journalled).flatMap(({ lines }) => [...lines.keys()]);
+    t.strictSame(missed, [Number(renamed.ino)]);
+  });
 });

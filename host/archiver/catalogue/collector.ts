@@ -26,7 +26,8 @@ import type { Inode, InodeStat } from '../volume/volume.js';
 import type { Known, Listed } from './children.js';
 import { LINKED_MAX } from './children.js';
 import type { Description } from './describe.js';
-import { LINE_PARTS, describeRow, unlessDeleted } from './describe.js';
+import { LINE_PARTS, LONG_LINE_BYTES, describeRow, unlessDeleted, withEssentialXattrs }
+  from './describe.js';
 import { decoded } from './earlier.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { JournalLine } from './journal.js';
@@ -106,7 +107,7 @@ export class Collector {
   isUnfinished = false;
   /** The groups of the inodes that got a line. */
   readonly groups = new Set<number>();
-  /** The line that each inode of the journal has got; empty if none. */
+  /** The line that each inode of the journal has got; empty if none. It can lack users' xattrs. */
   readonly journalled = new Map<number, string>();
   /** Some line is for an inode outside the manager's state. */
   hasUserLines = false;
@@ -369,7 +370,10 @@ export class Collector {
 
   private record({ inode, line }: Description): void {
     this.part.add(line);
-    if (this.journalled.has(inode.ino)) this.journalled.set(inode.ino, line);
+    if (this.journalled.has(inode.ino)) {
+      const isLong = line.length > LONG_LINE_BYTES;
+      this.journalled.set(inode.ino, isLong ? encodeLine(withEssentialXattrs(inode)) : line);
+    }
     this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
     for (const { dir, name } of inode.links) {

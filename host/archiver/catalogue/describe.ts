@@ -23,6 +23,8 @@ import { recordsOf } from './records.js';
 const HOLES_MAX = 100_000;
 /** What an incomplete line keeps of the names. */
 const LINKS_MAX = 1000;
+/** A longer line is not kept in memory for many inodes. */
+export const LONG_LINE_BYTES = 4096;
 const NO_TARGET = Buffer.alloc(0);
 
 const isEssential = (name: string): boolean => ACLS.includes(name) || isManagerXattr(name);
@@ -56,9 +58,14 @@ function xattrsOf(row: Row): Xattr[] {
   return xattrs;
 }
 
+export function withEssentialXattrs(whole: InodeLine): InodeLine {
+  const xattrs = whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1')));
+  return { ...whole, xattrs };
+}
+
 export function essentialsOf(whole: InodeLine): InodeLine {
-  return { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
-    xattrs: whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1'))) };
+  const links = whole.links.slice(0, LINKS_MAX);
+  return { ...withEssentialXattrs(whole), incomplete: true, links };
 }
 
 export function fitted(whole: InodeLine): Description {

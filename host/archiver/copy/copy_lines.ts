@@ -3,7 +3,8 @@
  * copies are confirmed. By then a file and its directories can be gone.
  */
 import { ScoutfsError } from '../../observe/errors.js';
-import { LINE_PARTS, describeRow, essentialsOf, fitted, lineOf } from '../catalogue/describe.js';
+import { LINE_PARTS, LONG_LINE_BYTES, describeRow, essentialsOf, fitted, lineOf }
+  from '../catalogue/describe.js';
 import type { Description } from '../catalogue/describe.js';
 import { storeBatch } from '../catalogue/journal.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -20,7 +21,6 @@ import type { Candidate } from './candidate.js';
 
 /** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
 const TEXT_BYTES_MAX = 24 << 20;
-const LONG_LINE_BYTES = 4096;
 
 export interface Copied {
   file: Candidate;
