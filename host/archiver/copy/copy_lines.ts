@@ -3,7 +3,8 @@
  * copies are confirmed. By then a file and its directories can be gone.
  */
 import { ScoutfsError } from '../../observe/errors.js';
-import { LINE_PARTS, describeRow, essentialsOf, fitted, lineOf } from '../catalogue/describe.js';
+import { LINE_PARTS, LONG_LINE_BYTES, describeRow, essentialsOf, fitted, lineOf }
+  from '../catalogue/describe.js';
 import type { Description } from '../catalogue/describe.js';
 import { storeBatch } from '../catalogue/journal.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -13,15 +14,13 @@ import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { Row } from '../volume/row.js';
-import { rowOf } from '../volume/row.js';
 import type { Read } from '../volume/row_pages.js';
 import { rowPages } from '../volume/row_pages.js';
-import type { Inode, XattrChange } from '../volume/volume.js';
+import type { XattrChange } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 
 /** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
 const TEXT_BYTES_MAX = 24 << 20;
-const LONG_LINE_BYTES = 4096;
 
 export interface Copied {
   file: Candidate;
@@ -50,7 +49,8 @@ function withRecord(line: InodeLine | string, { record, xattrs }: Copied): strin
 export class CopyLines {
   /** As text, a line takes less memory. That is for a short one of the version that is copied. */
   private readonly files = new Map<bigint, InodeLine | string>();
-  private readonly directories = new Map<number, InodeLine | null>([[ROOT_INO, null]]);
+  /** As text, because a name in a row keeps the whole reply of its batch call in memory. */
+  private readonly directories = new Map<number, string | null>([[ROOT_INO, null]]);
   /** The directories that have an entry there, and are still to be read. */
   private readonly unread: bigint[] = [];
   private textBytes = 0;
@@ -58,8 +58,8 @@ export class CopyLines {
   constructor(private readonly ctx: Context) {}
 
   /** Call it before the last check that the file is unchanged. */
-  async describe(file: Inode, c: Candidate): Promise<void> {
-    this.add(await rowOf(this.ctx.volume, file, LINE_PARTS), c);
+  async describe(row: Row, c: Candidate): Promise<void> {
+    this.add(row, c);
     await this.describeAncestors();
   }
 
@@ -96,13 +96,13 @@ export class CopyLines {
     const nowMs = this.ctx.now();
     await storeBatch(this.ctx.volume, first.record.segments[0]?.container ?? first.file.ino, nowMs,
       copies.reduce((min, { file }) => Math.min(min, file.sinceMs), nowMs),
-      [...directories.map(encodeLine), ...lines]);
+      [...directories, ...lines]);
   }
 
   private addDirectory(read: Read): void {
     try {
       const line = this.bounded(describeRow(read.row));
-      this.directories.set(Number(read.ino), line);
+      this.directories.set(Number(read.ino), line && encodeLine(line));
       if (line !== null) this.noteParents(line);
     } catch (e) {
       // The catalogue reports an unreadable directory. Its files are copied nevertheless.
