@@ -144,9 +144,6 @@ t.test('decisions have numbers of their own', async (t) => {
   }
 });
 
-/** Pages that only point to others, because messages of earlier releases name them. */
-const POINTERS = ['deployment.md', 'disaster-recovery.md', 'recovery.md', 'setup.md'];
-
 t.test('every page is in its index', async (t) => {
   const unlisted = (dir: string, index: string, prefix = ''): string[] =>
     readdirSync(join(repoDir, dir)).filter((f) =>
@@ -154,14 +151,7 @@ t.test('every page is in its index', async (t) => {
   for (const dir of ['docs/spec', 'docs/reference', 'docs/decisions']) {
     t.strictSame(unlisted(dir, join(dir, 'README.md')), [], dir);
   }
-  t.strictSame(unlisted('docs', 'README.md', 'docs/').sort(), POINTERS, 'docs');
-});
-
-t.test('no page links to a pointer', async (t) => {
-  const pointers = POINTERS.map((name) => join('docs', name));
-  t.strictSame(PAGES.flatMap((page) => linksOf(textOf(page))
-    .filter((link) => pointers.includes(targetOf(link, page)))
-    .map((link) => `${page}: ${link}`)), []);
+  t.strictSame(unlisted('docs', 'README.md', 'docs/'), [], 'docs');
 });
 
 t.test('the npm package has every file that its pages link to', async (t) => {
