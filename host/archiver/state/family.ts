@@ -22,7 +22,7 @@ export const rewritten = (text: string): Loss => ({ outcome: 'rewritten', text }
 /** It can stay absent until the event or command that wrote it recurs. */
 export const gone = (text: string): Loss => ({ outcome: 'gone', text });
 
-/** Both texts are Markdown, for the reference. */
+/** Both texts are Markdown, for `reference.ts`. */
 interface Description {
   meaning: string;
   ifLost: Loss;

@@ -1,6 +1,7 @@
 /**
  * Generates the tables of xattrs in docs/reference/archive-format.md from their declarations.
- * Each table follows a line `<!-- npm run man: NAME -->`.
+ * Each table follows a line `<!-- npm run man: NAME -->`. The effect of a loss is listed only for
+ * the xattrs of users' files and of the root, where an administrator can remove them.
  */
 import { assert } from '../../observe/errors.js';
 import type { Family } from './family.js';
@@ -29,17 +30,19 @@ export const FAMILIES: Readonly<Record<string, readonly Family[]>> = {
 const row = (...cells: string[]): string => `| ${cells.join(' | ')} |\n`;
 const head = (...cells: string[]): string => `${row(...cells)}|${'---|'.repeat(cells.length)}\n`;
 
-function cellsOf({ pattern, meaning, ifLost }: Family): string[] {
-  return [`\`${pattern}\``, meaning, ifLost.text];
-}
+const cellsOf = ({ pattern, meaning }: Family): string[] => [`\`${pattern}\``, meaning];
 
 function tableOf(name: string): string {
   if (name === 'others') return otherFilesTable();
 
   const families = FAMILIES[name];
   assert(families !== undefined, 'a table of the reference has declarations');
+  if (name === 'ledger') {
+    return head('xattr', 'meaning') + families.map((family) => row(...cellsOf(family))).join('');
+  }
+
   return head('xattr', 'meaning', 'if it is lost')
-    + families.map((family) => row(...cellsOf(family))).join('');
+    + families.map((family) => row(...cellsOf(family), family.ifLost.text)).join('');
 }
 
 function otherFilesTable(): string {
@@ -47,7 +50,7 @@ function otherFilesTable(): string {
     .filter(([file]) => !['file', 'root', 'ledger'].includes(file))
     .flatMap(([file, families]) =>
       families.map((family) => row(`\`${file}\``, ...cellsOf(family))));
-  return head('file', 'xattr', 'meaning', 'if it is lost') + rows.join('');
+  return head('file', 'xattr', 'meaning') + rows.join('');
 }
 
 /** @returns the page with current tables */

@@ -38,9 +38,18 @@ function typeOf(m: Metric): string {
   return 'label' in m ? `${m.type} by \`${m.label.name}\`` : m.type;
 }
 
-function rowOf(m: Metric): string {
-  const values = 'label' in m ? ` (${m.label.values.map((v) => `\`${v}\``).join(', ')})` : '';
-  return `| \`${m.name}\` | ${typeOf(m)} | ${m.help}${values} |`;
+/** The label's values, unless the previous row has just listed them. */
+function valuesOf(m: Metric, previous: Metric | undefined): string {
+  if (!('label' in m)) return '';
+
+  const { values } = m.label;
+  const isRepeated = previous !== undefined && 'label' in previous && values.length > 2
+    && previous.label.values.join() === values.join();
+  return isRepeated ? ' (values as above)' : ` (${values.map((v) => `\`${v}\``).join(', ')})`;
+}
+
+function rowOf(m: Metric, index: number, group: readonly Metric[]): string {
+  return `| \`${m.name}\` | ${typeOf(m)} | ${m.help}${valuesOf(m, group[index - 1])} |`;
 }
 
 /** The text of docs/reference/metrics.md. */
