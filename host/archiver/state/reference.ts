@@ -27,6 +27,9 @@ export const FAMILIES: Readonly<Record<string, readonly Family[]>> = {
   spare: Object.values(xattrs.ON_SPARE),
 };
 
+const WITH_LOSSES = ['file', 'root'];
+const WITH_OWN_TABLE = [...WITH_LOSSES, 'ledger', 'state', 'agents'];
+
 const row = (...cells: string[]): string => `| ${cells.join(' | ')} |\n`;
 const head = (...cells: string[]): string => `${row(...cells)}|${'---|'.repeat(cells.length)}\n`;
 
@@ -37,7 +40,7 @@ function tableOf(name: string): string {
 
   const families = FAMILIES[name];
   assert(families !== undefined, 'a table of the reference has declarations');
-  if (name === 'ledger') {
+  if (!WITH_LOSSES.includes(name)) {
     return head('xattr', 'meaning') + families.map((family) => row(...cellsOf(family))).join('');
   }
 
@@ -47,7 +50,7 @@ function tableOf(name: string): string {
 
 function otherFilesTable(): string {
   const rows = Object.entries(FAMILIES)
-    .filter(([file]) => !['file', 'root', 'ledger'].includes(file))
+    .filter(([file]) => !WITH_OWN_TABLE.includes(file))
     .flatMap(([file, families]) =>
       families.map((family) => row(`\`${file}\``, ...cellsOf(family))));
   return head('file', 'xattr', 'meaning') + rows.join('');
