@@ -166,11 +166,13 @@ async function planned(s: Scene, name: string): Promise<NamedFile> {
 }
 
 /** One pass. @returns the reasons of the failures */
-function stagePlanned(s: Scene, files: NamedFile[], volume?: SimVolume): Promise<string[]> {
+function stagePlanned(s: Scene, files: NamedFile[], volume?: SimVolume, batchFiles = files.length):
+Promise<string[]> {
   return s.with(async (ctx) => {
     const reasons: string[] = [];
     const named = { failed: 0, fail(_: Buffer, why: string) { reasons.push(why); } };
-    await new StageJob(named, stagingAsRoot(ctx, false), Infinity).pass(Readable.from([files]));
+    const method = { ...stagingAsRoot(ctx, false), batchFiles };
+    await new StageJob(named, method, Infinity).pass(Readable.from([files]));
     return reasons;
   }, volume);
 }
@@ -201,3 +203,12 @@ for (const isDeleted of [false, true]) {
     t.strictSame(await s.read('a'), bytesOf('new', 100));
   });
 }
+
+// After a failure there is no second pass.
+void t.test('a pass stages a file that was released after the walk had read it', async (t) => {
+  const s = await start(['a'], ['b']);
+  const files = [await planned(s, 'a'), await planned(s, 'b')];
+  await release(s, 'b');
+
+  t.strictSame([await stagePlanned(s, files, undefined, 1), s.offline('a', 'b')], [[], []]);
+});

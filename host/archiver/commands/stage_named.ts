@@ -91,6 +91,11 @@ export function stageViewOf({ tuning }: Context, row: Row): StageView {
   return { stat: row.stat, record, needs: needsInRow(tuning, row, record) };
 }
 
+/** The walk reads ahead, and the stage of an earlier batch can release the file to make room. */
+function withoutOnlineView(file: NamedFile): NamedFile {
+  return file.view?.stat.offlineBlocks === 0 ? { ...file, view: undefined } : file;
+}
+
 function byPlace({ segments: [a] }: OfflineFile, { segments: [b] }: OfflineFile): number {
   const [first, second] = [a?.container ?? 0n, b?.container ?? 0n];
   if (first !== second) return first < second ? -1 : 1;
@@ -165,7 +170,8 @@ export class StageJob {
     this.rewindThaws();
     for await (const batch of batchesOf(all, this.method)) {
       [this.position, end] = [end, batch.reduce((sum, { size }) => sum + size, end)];
-      const files = (await this.offlineFiles(batch)).filter((file) => {
+      const current = wasOffline ? batch.map(withoutOnlineView) : batch;
+      const files = (await this.offlineFiles(current)).filter((file) => {
         const reason = this.whyHopeless(file);
         if (reason !== null) this.named.fail(file.path, reason);
         return reason === null;
