@@ -16,7 +16,7 @@ const DUMP_MARGIN_MS = 60_000;
 
 /** The CPU time of a whole recovery (docs/sizing.md). */
 const FIXED_MS = 10_000;
-const FILE_MS = { offline: 0.17, mounted: 0.59, dump: 0.69 };
+const FILE_MS = { offline: 0.22, mounted: 0.59, dump: 0.69 };
 
 /** @returns why the recovery loads the dump; null if it writes the catalogue offline instead */
 export async function reasonForDump(recovery: Recovery, archive: ArchiveFacts,
