@@ -100,7 +100,11 @@ t.test('small files do not wait for a busy thread one by one', async (t) => {
     running--;
     return runInline(task, args, job);
   };
-  await s.once();
+
+  // The data from a batch call is hashed without a thread.
+  const volume = s.mount.volume();
+  volume.batch = null;
+  await s.once(volume);
   t.strictSame([peak, s.copied(...names)], [names.length, names]);
 });
 

@@ -33,7 +33,9 @@ type Objection = Result & { needsPart?: boolean };
 /** Why the record of a file with data proves nothing, whatever the targets have. */
 export function whyUnarchived({ placement, names, record }: FileView): string | null {
   if (placement.copies.length === 0) return 'the policy makes no copy of it';
-  if (names.includes(CONFLICT)) return "it has a conflict; see 'scoutfs archive resolve'";
+  if (names.includes(CONFLICT)) {
+    return "it has a conflict; see 'scoutfs archive resolve --keep SIDE PATH'";
+  }
   if (record === null) return 'it has no copy yet';
   return record.inconsistentMs === undefined ? null : 'it was copied while it was being written';
 }
@@ -51,7 +53,7 @@ export async function writeCatalogue(ctx: Context): Promise<string | null> {
 
     const { seq: coveredSeq, unscannedSeq } = await catalogue.coverage();
     if (unscannedSeq > 0n) {
-      return "the catalogue still lacks files that are older than 'scoutfs archive init'; wait "
+      return "the catalogue still lacks files that are older than the archive; wait "
         + "for the agent, or run 'scoutfs archive run --once'";
     }
 
