@@ -41,6 +41,14 @@ t.test('transfers', async (t) => {
   const many = await Promise.all(Array.from({ length: 50 }, () => memory.read(tid, rw, PAGE)));
   t.ok(many.every((b) => text(b.subarray(PAGE - 3)) === 'acr'), 'more at once than may run');
 
+  const recycled = await memory.read(tid, rw, PAGE);
+  memory.recycle(recycled);
+  const [first, second] = await Promise.all([
+    memory.read(tid, rw + 3n, PAGE - 1), memory.read(tid, rw, PAGE)]);
+  t.equal(first.buffer, recycled.buffer, 'a recycled buffer is used again');
+  t.equal(text(first.subarray(PAGE - 6)), 'acros', 'with the new length and contents');
+  t.not(second.buffer, recycled.buffer, 'by one read only');
+
   const readOnly = pages(1, PROT_READ);
   t.equal((await memory.read(tid, readOnly, 8)).length, 8, 'read-only memory can be read');
   await fails('and not be written', 'EFAULT', memory.write(tid, readOnly, bytes('x')));

@@ -33,6 +33,11 @@ class SimMemory {
     return this.at(addr, bytes.length).then((part) => { part.set(bytes); });
   }
 
+  /** A later use of the bytes then shows as wrong data. */
+  recycle(bytes: Uint8Array): void {
+    bytes.fill(0xee);
+  }
+
   private at(addr: bigint, lenBytes: number): Promise<Uint8Array> {
     const from = Number(BigInt.asUintN(Number(RANGE_BITS), addr));
     const part = this.buffers.get(addr >> RANGE_BITS)?.subarray(from, from + lenBytes);

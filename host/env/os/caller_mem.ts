@@ -61,15 +61,29 @@ export class CallerMemory {
   private transfers = 0;
   private readonly queue: (() => void)[] = [];
   private warned = false;
+  /** The largest recycled buffer. */
+  private spare: ArrayBufferLike | null = null;
 
   /** `warn` gets one line when this process lacks the privilege. */
   constructor(private readonly warn: (line: string) => void) {}
 
   /** @throws EPERM, EFAULT */
   async read(tid: number, addr: bigint, lenBytes: number): Promise<Uint8Array> {
-    const bytes = new Uint8Array(lenBytes);
+    const { spare } = this;
+    const fits = spare !== null && lenBytes <= spare.byteLength && 2 * lenBytes > spare.byteLength;
+    if (fits) this.spare = null;
+
+    const bytes = fits ? new Uint8Array(spare, 0, lenBytes) : new Uint8Array(lenBytes);
     await this.transfer(tid, addr, bytes, 'read');
     return bytes;
+  }
+
+  /**
+   * Takes back a result of `read` that is no longer in use. Each new large buffer costs page
+   * faults, and a few dozen of them start a full garbage collection.
+   */
+  recycle({ buffer }: Uint8Array): void {
+    if (buffer.byteLength > (this.spare?.byteLength ?? 0)) this.spare = buffer;
   }
 
   /** @throws EPERM, EFAULT */

@@ -171,7 +171,7 @@ export class Requests {
   /** The union of all masks. */
   readonly masks: number = 0;
   readonly hasBodies: boolean = false;
-  private readonly bytes: Buffer;
+  readonly bytes: Buffer;
   private readonly view: DataView;
   private readonly offsets: number[] = [];
 

@@ -83,10 +83,11 @@ export function batchIoctls(d: BatchDeps): Handlers {
   const change = (inv: BatchInvocation, name: Change): Step => {
     const { changes, kernel } = d.batch;
     const { requests, results } = loadChanges(d, inv, name);
-    const notifications: Promise<void>[] = [];
+    // Inodes that need no notification share one promise.
+    const notifications = new Set<Promise<void>>();
     const finish = (op: Op, ino: number): void => {
       // A release or stage that fails may have completed a transaction.
-      notifications.push(kernel.dropAttributes(ino));
+      notifications.add(kernel.dropAttributes(ino));
       // This ends the write phase. Also, the next inode may need an index lock that sorts before
       // those of this one. Waiting for it would drop I(ino) in the middle of a release or stage.
       op.unlockAll();
@@ -234,6 +235,7 @@ function batchStep(clock: Clock, inv: BatchInvocation, requests: Requests, resul
       return { result: results.nr, more: true };
     }
     await work.end?.();
+    inv.recycle(requests.bytes);
     const bytes = results.bytes.subarray(0, results.end);
     return { result: results.nr, stores: [{ addr: inv.arg.resultsPtr, bytes }] };
   };

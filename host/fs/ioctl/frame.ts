@@ -57,7 +57,7 @@ export type Handler<N extends IoctlName> = (inv: Invocation<ArgOf<N>>) => Step;
 export type Handlers = { readonly [N in IoctlName]?: Handler<N> };
 
 export interface FrameDeps extends Pick<CallerDescriptors, 'checkWritableMount'> {
-  memory: Pick<CallerMemory, 'read' | 'write'>;
+  memory: Pick<CallerMemory, 'read' | 'write'> & Partial<Pick<CallerMemory, 'recycle'>>;
   /** Whether the caller has the capability, in the daemon's user namespace. */
   capable(caller: Caller, capability: number): boolean;
 }
@@ -114,6 +114,9 @@ export class Invocation<A = unknown> {
       this.loaded.push({ addr, bytes });
     }));
   }
+
+  /** Gives up a result of `load`, which a later call may overwrite. */
+  recycle(bytes: Uint8Array): void { this.d.memory.recycle?.(bytes); }
 
   /** Called by the frame with the current operation. */
   runs(op: Op): void { this.op = op; }
