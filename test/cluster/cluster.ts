@@ -363,6 +363,8 @@ export class Cluster {
     const name = `${life.name}.${nr}`;
     const worker: Worker = new Worker({
       mount, name: String(m.nr), below: world.below,
+      // Batch calls take time from the other operations, so most seeds do without.
+      batches: world.seed % 3 === 1,
       began: (what) => {
         if (m.life === life) m.doing.set(worker, what);
         world.note(`${name} ${what}`);

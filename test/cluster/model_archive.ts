@@ -128,7 +128,7 @@ function cut(block: Buffer, lenBytes: number): Buffer {
   return Buffer.from(block).fill(0, lenBytes);
 }
 
-function restore<V>(map: Map<number, V>, key: number, value: V | undefined): void {
+export function restore<K, V>(map: Map<K, V>, key: K, value: V | undefined): void {
   if (value === undefined) map.delete(key);
   else map.set(key, value);
 }

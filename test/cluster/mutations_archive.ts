@@ -1,6 +1,7 @@
 /**
  * Mutations of release and stage.
  */
+import { BatchChanges } from '../../host/fs/batch/changes.js';
 import { BlockMap } from '../../host/fs/block_map.js';
 import { WAIT_READ } from '../../host/fs/data_waiters.js';
 import { Moves } from '../../host/fs/move.js';
@@ -26,6 +27,25 @@ export const ARCHIVE_MUTATIONS: readonly Mutation[] = [
     rule: 'a release of contents that have changed is refused (data.md 3)',
     apply: () => patch(Releases, 'release', (real) => function f(this: Open, op, ino, range) {
       return real.call(this, op, ino, range, nothing);
+    }),
+  },
+  {
+    name: 'batch-any-version',
+    rule: 'a batch call changes only the data version that it expects (ioctl.md 7.4)',
+    apply: () => patch(BatchChanges, 'idleFile', (real) => function f(this: Open, lock, ino) {
+      return real.call(this, lock, ino, nothing);
+    }),
+  },
+  {
+    name: 'batch-release-skipped',
+    rule: 'a release that reports success in one tick has freed the blocks (ioctl.md 7.4)',
+    apply: () => patch(Releases, 'releaseAtOnce', () => () => true),
+  },
+  {
+    name: 'batch-stage-reversed',
+    rule: 'a stage in one tick writes each block of the request to its place (ioctl.md 7.4)',
+    apply: () => patch(Stages, 'stageAtOnce', (real) => function f(this: Open, ...args: unknown[]) {
+      return real.call(this, ...args.slice(0, -1), Uint8Array.from(args.at(-1) as Buffer).reverse());
     }),
   },
   {

@@ -20,9 +20,10 @@ import type { SimMount } from '../lib/simmount.js';
 import { watchZeroing } from '../lib/zero_steps.js';
 import type { Model, ModelMount } from './model.js';
 import { BLOCK_BYTES, ModelInode } from './model.js';
-import { grow } from './model_archive.js';
+import { grow, restore } from './model_archive.js';
 import type { ArchiveChecks } from './observe_archive.js';
 import { ArchiveObserver } from './observe_archive.js';
+import { watchDescriptions, watchRecords } from './observe_batch.js';
 import { ZeroObserver } from './observe_zeroing.js';
 
 const S_IFMT = 0o170000;
@@ -64,6 +65,8 @@ export class Observer {
     this.stampSteps();
     this.watchFallocate();
     watchZeroing(m, new ZeroObserver(model, m, life, checks));
+    watchRecords(model, m, life, checks);
+    watchDescriptions(model, m, life, checks);
   }
 
   /**
@@ -594,11 +597,6 @@ export class Observer {
       };
     });
   }
-}
-
-function restore(map: Map<string, string>, name: string, value: string | undefined): void {
-  if (value === undefined) map.delete(name);
-  else map.set(name, value);
 }
 
 function show(args: Args): string {

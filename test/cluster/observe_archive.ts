@@ -30,11 +30,17 @@ export interface ArchiveChecks {
   zeroed: number;
   /** operations that found offline data where they need it */
   waited: number;
+  /** inodes of batch calls */
+  described: number;
+  recorded: number;
+  /** batch releases and stages that took one tick */
+  changedAtOnce: number;
 }
 
 export function noArchiveChecks(): ArchiveChecks {
   return {
     released: 0, staged: 0, moved: 0, punched: 0, restored: 0, refused: 0, zeroed: 0, waited: 0,
+    described: 0, recorded: 0, changedAtOnce: 0,
   };
 }
 
@@ -111,6 +117,15 @@ export class ArchiveObserver implements ArchiveWatcher {
     if (left !== null) this.wrong(`${text(call)} succeeded: ${left}`);
   }
 
+  doneAtOnce(call: ArchiveCall, last: ArchiveStep | null): void {
+    const inode = this.model.get(call.ino);
+    const size = inode?.data.length ?? 0;
+    const isDone = call.name === 'RELEASE' ? last !== null || size === 0
+      : ![...inode?.offline ?? []].some((b) => b * BLOCK_BYTES < size);
+    if (inode?.version !== call.version || !isDone) this.wrong(`${text(call)} succeeded wrongly`);
+    if (last !== null) this.checks.changedAtOnce += 1;
+  }
+
   failed(call: ArchiveCall, e: unknown): void {
     const { errno, message } = asScoutfsError(e);
     if (this.outside(errno)) return;
@@ -150,6 +165,12 @@ export class ArchiveObserver implements ArchiveWatcher {
     if (inode === undefined) return ['ENOENT'];
     if (call.name === 'SETATTR_MORE') return inode.version === 0 ? [] : ['EINVAL'];
     const stale: ErrnoName[] = inode.version === call.version ? [] : ['ESTALE'];
+    if ('body' in call) {
+      if (inode.nlink === 0) return ['ENOENT'];
+      const isCut = call.name === 'STAGE' && call.end !== inode.data.length;
+      return isCut ? [...stale, 'EBUSY', 'EINVAL'] : [...stale, 'EBUSY'];
+    }
+
     const { first, last } = call.range;
     const blocks = Array.from({ length: last - first + 1 }, (_, i) => first + i);
     switch (call.name) {
@@ -184,6 +205,7 @@ export class ArchiveObserver implements ArchiveWatcher {
 
 function text(call: ArchiveCall): string {
   const { name, ino, version, ...rest } = call;
-  const more = JSON.stringify(rest, (_, v: unknown) => typeof v === 'bigint' ? String(v) : v);
+  const more = JSON.stringify(rest, (key, v: unknown) =>
+    key === 'body' ? 'batch' : typeof v === 'bigint' ? String(v) : v);
   return `${name} of inode ${ino}, data version ${version}, ${more}`;
 }

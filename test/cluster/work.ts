@@ -13,7 +13,7 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import { TAGS, probeIndex } from '../lib/fsync_indexes.js';
 import { numberBlocks, overwrite } from '../lib/fsync_load.js';
-import { SimArchive } from '../lib/simarchive.js';
+import { SimArchive, batchesOf } from '../lib/simarchive.js';
 import type { SimMount } from '../lib/simmount.js';
 import { ZEROING_MODES } from '../lib/zero_steps.js';
 
@@ -30,6 +30,7 @@ const ARCHIVE_KINDS = [
 ] as const;
 /** Xattrs that are indexed, so that there are search files to compact. */
 const MARKS = ['scoutfs.srch.s', 'scoutfs.srch.t', 'scoutfs.srch.u'];
+const RECORD = Buffer.from('scoutfs.hide.record');
 const FSYNC_KINDS = [
   'create', 'create', 'mkdir', 'symlink', 'link', 'unlink', 'unlink', 'rename', 'rename', 'rename',
   'write', 'write', 'write', 'write', 'append', 'append', 'read', 'truncate', 'truncate', 'rmdir',
@@ -48,6 +49,8 @@ export interface WorkerDeps {
   ended(outcome: string): void;
   /** whether to run the fsync workload */
   fsyncs: boolean;
+  /** whether to make batch calls too */
+  batches: boolean;
   /** an index was queried after an fsync */
   probed(violations: string[]): void;
   /** whether the mount is to be unmounted: nothing new is begun */
@@ -91,7 +94,8 @@ export class Worker {
       'readdir', 'fsync', 'keep', 'keep', 'keep', 'rmdir', 'mark', 'mark', 'mark', 'zero', 'zero',
       'scan', 'scan', ...ARCHIVE_KINDS,
     ] as const;
-    const kind = this.pick<string>(d.fsyncs ? FSYNC_KINDS : kinds);
+    const kind = d.batches && d.below(3) === 0 ? 'batch'
+      : this.pick<string>(d.fsyncs ? FSYNC_KINDS : kinds);
     d.began(`${kind} in ${dirName}`);
     const known: number[] = [];
     let outcome = 'ok';
@@ -170,6 +174,8 @@ export class Worker {
       case 'fsync':
         await this.sync(dir);
         return 'ok';
+      case 'batch':
+        return this.batch(dir, known);
       case 'shortLived':
       case 'probe':
         return this.temporary(dir, kind === 'probe');
@@ -178,6 +184,33 @@ export class Worker {
       default:
         return this.onFile(kind, dir, name, known);
     }
+  }
+
+  /** Describes files of two directories, and changes them with the versions that it has seen. */
+  private async batch(dir: number, known: number[]): Promise<string> {
+    const { d } = this;
+    const inos = new Set<bigint>();
+    for (const from of [dir, dir, await this.dir(this.pick(SHARED), known)]) {
+      const ino = await this.file(from, known);
+      if (ino === null) continue;
+      if (d.below(3) === 0) await this.k.write(ino, 0, this.bytes());
+      inos.add(BigInt(ino));
+    }
+
+    const calls = batchesOf(d.mount);
+    const described = await calls.describe([...inos], { dataBytesMax: FILE_MAX_BLOCKS * BLOCK });
+    const files = described.flatMap(({ inode }) => inode ?? []).map(({ ino, size, dataVersion }) =>
+      ({ ino, size, dataVersion: d.below(8) === 0 ? dataVersion + 1n : dataVersion }));
+
+    const statuses = await calls.record(files.map((file) => ({
+      ...file, set: [{ name: RECORD, value: Buffer.from(`${file.dataVersion} ${d.below(1000)}`) }],
+    })));
+    if (d.below(4) !== 0) statuses.push(...await calls.release(files));
+    if (d.below(4) !== 0) {
+      statuses.push(...await calls.stage(files.map((file) =>
+        ({ ...file, data: numberBlocks(this.filled(Number(file.size))) }))));
+    }
+    return statuses.map(({ ino, errno }) => `${ino} ${errno ?? 'ok'}`).join(', ');
   }
 
   /** Creates and deletes a file that no other worker changes. */

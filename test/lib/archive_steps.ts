@@ -11,10 +11,12 @@ import { SEF_OFFLINE, SEF_UNWRITTEN } from '../../host/core/constants.js';
 import type { LockPtr } from '../../host/core/items.js';
 import type { U64 } from '../../host/core/u64.js';
 import { toU64 } from '../../host/core/u64.js';
+import type { BatchRequest } from '../../host/fs/batch/format.js';
 import type { DataContext } from '../../host/fs/data_context.js';
 import { extEnd, newExt } from '../../host/fs/ext.js';
 import type { FileSystem } from '../../host/fs/fs.js';
 import type { InodeRec } from '../../host/fs/inode_item.js';
+import type { BatchDeps } from '../../host/fs/ioctl/batch.js';
 import type { ArgOf, IoctlName } from '../../host/fs/ioctl/table.js';
 import { IOCTLS } from '../../host/fs/ioctl/table.js';
 import type { IoctlIn } from '../../host/fs/vfs.js';
@@ -47,7 +49,9 @@ export interface Blocks {
 export type ArchiveCall =
   | { name: 'RELEASE' | 'STAGE' | 'PUNCH_OFFLINE'; ino: number; version: U64; range: Blocks;
     /** the last byte that is staged, and one */
-    end: number }
+    end: number;
+    /** The request's body, if it is part of a batch call. Its range is the whole file. */
+    body?: Buffer }
   | { name: 'MOVE_BLOCKS'; ino: number; from: number; range: Blocks; toBlock: number; len: number;
     stage: boolean; version: U64 }
   | { name: 'SETATTR_MORE'; ino: number; size: number; version: U64; offline: boolean;
@@ -74,6 +78,8 @@ export interface ArchiveWatcher {
   step(s: ArchiveStep): void;
   /** @param last the call's last transaction, null without one */
   succeeded(call: ArchiveCall, result: number, last: ArchiveStep | null): void;
+  /** Follows `succeeded` if a request of a batch call has taken one tick. */
+  doneAtOnce?(call: ArchiveCall, last: ArchiveStep | null): void;
   failed(call: ArchiveCall, error: unknown): void;
   /** An answer of STAT_MORE, in its tick. */
   stat(ino: number, bytes: Uint8Array): void;
@@ -142,6 +148,7 @@ interface Open {
 interface Inside {
   data: { d: DataContext };
   ioctl: FileSystem['ioctl'];
+  ioctls: { d: BatchDeps };
 }
 
 export function dataContextOf(m: SimMount): DataContext {
@@ -169,6 +176,8 @@ class Watch {
 
   install(): void {
     this.watchCalls();
+    this.watchBatch('release', 'RELEASE');
+    this.watchBatch('stage', 'STAGE');
     const { cx: { hold }, writer } = this.fs.data.d;
     const begin = hold.begin.bind(hold);
     hold.begin = (op): void => {
@@ -230,6 +239,38 @@ class Watch {
     };
   }
 
+  /** Reports each request of a batch call as a call of its own. */
+  private watchBatch(method: 'release' | 'stage', name: 'RELEASE' | 'STAGE'): void {
+    const { fs: { ioctls: { d: { batch: { changes } } } }, w, m } = this;
+    const real = changes[method].bind(changes);
+    changes[method] = (op: Op, request: BatchRequest, flags?: number) => {
+      const { ino, dataVersion, body } = request;
+      const range = rangeOf(0n, BigInt(body.length));
+      const call = { name, ino, version: toU64(dataVersion), range, end: body.length, body };
+      const running: Running = { call, last: null };
+      const succeeded = (): void => {
+        this.running.delete(op);
+        if (m.process.alive()) w.succeeded(call, body.length, running.last);
+      };
+      const failed = (e: unknown): never => {
+        this.running.delete(op);
+        if (m.process.alive()) w.failed(call, e);
+        throw e;
+      };
+
+      this.running.set(op, running);
+      try {
+        const rest = real(op, request, flags ?? 0);
+        if (rest !== undefined) return rest.then(succeeded, failed);
+      } catch (e) {
+        failed(e);
+      }
+      succeeded();
+      if (m.process.alive()) w.doneAtOnce?.(call, running.last);
+      return undefined;
+    };
+  }
+
   private begun(op: Op, running: Running): Open {
     const { inodes } = this.fs.data.d;
     const { call } = running;
@@ -238,6 +279,9 @@ class Watch {
       : [call.ino]) {
       const lock = op.lockInode(ino, MODE_WRITE);
       const inode = inodes.read(lock, ino);
+      if (call.name === 'RELEASE' && 'body' in call && running.last === null) {
+        call.range = rangeOf(0n, BigInt(inode.size));
+      }
       // What it does first is to end an earlier truncation.
       if (!inode.truncating) before.set(ino, this.layout(lock, inode));
     }
@@ -388,6 +432,8 @@ function wrongChange(s: ArchiveStep): string | null {
         const is = after.blocks.get(b) ?? HOLE;
         if (is.blkno === 0 || is.flags !== 0) return `staged block ${b} has flags ${is.flags}`;
       }
+      const given = call.body?.subarray(staged.range.first * BLOCK, (staged.range.last + 1) * BLOCK);
+      if (given?.equals(staged.bytes.subarray(0, given.length)) === false) return 'wrong bytes';
       // Space may be reserved around, which changes nothing else.
       return kept((b, was, is) => (within(b, staged.range) && !isOnline(was))
         || (was.blkno === 0 && is.blkno !== 0 && is.flags === (was.flags | SEF_UNWRITTEN)));

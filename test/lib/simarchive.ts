@@ -2,6 +2,8 @@
  * An archive agent's calls on a simulated mount, as a program makes them: by ioctl, on a file that
  * is open read-write. Blocks are 4 KiB.
  */
+import { Batches } from '../../host/api/batch.js';
+import { ROOT_INO } from '../../host/core/constants.js';
 import type { ArgOf, IoctlName } from '../../host/fs/ioctl/table.js';
 import { DataWaitingEntry, IOCTLS, StatMore, WALK_META_SEQ, WalkInodesEntry } from
   '../../host/fs/ioctl/table.js';
@@ -25,10 +27,25 @@ export interface BlockMove {
   stageVersion?: bigint;
 }
 
+const BATCHES = new WeakMap<SimMount['client'], Batches>();
+
+/** The library's batch calls. There is one object per client, so that an oracle can watch it. */
+export function batchesOf(m: SimMount): Batches {
+  const { callers } = m.process;
+  const batches = BATCHES.get(m.client) ?? new Batches((name, requests, results, fields) =>
+    callers.lend(requests, (requestsPtr) => callers.lend(results, async (resultsPtr) =>
+      (await new SimArchive(m).ask(name, ROOT_INO, {
+        requestsPtr, requestsBytes: requests.length, resultsPtr, resultsBytes: results.length,
+        ...fields,
+      })).result)));
+  BATCHES.set(m.client, batches);
+  return batches;
+}
+
 export class SimArchive {
   constructor(private readonly m: SimMount) {}
 
-  private ask(name: IoctlName, ino: number, fields: Fields): Promise<IoctlOut> {
+  ask(name: IoctlName, ino: number, fields: Fields): Promise<IoctlOut> {
     const { cmd, arg } = IOCTLS[name];
     return this.m.kernel.ioctl(ino, cmd, arg.encode(fields), arg.size, O_RDWR);
   }
