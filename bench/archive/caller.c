@@ -123,12 +123,18 @@ static void stat_until_eof(const char *name)
 {
 	struct pollfd input = { .fd = 0, .events = POLLIN };
 	struct stat st;
+	double due = now_us();
 
 	while (poll(&input, 1, 0) == 0) {
-		/* A fixed pause could fall in step with the daemon's slices. */
-		usleep(500 + rand() % 1000);
-		double start = now_us();
+		/* A fixed interval could fall in step with the daemon's slices. */
+		due += 500 + rand() % 1000;
+		double start = due, pause = due - now_us();
 
+		/* A call that had to wait for its predecessor counts from the time when it was due. */
+		if (pause > 0) {
+			usleep(pause);
+			start = now_us();
+		}
 		must(fstatat(root, name, &st, 0), "stat");
 		printf("%.0f %.0f\n", start, now_us() - start);
 	}

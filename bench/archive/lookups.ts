@@ -5,6 +5,11 @@
  * describes, records, releases and stages all files, round after round. `--beside` names the
  * `scoutfs.js` of another build, whose daemon takes turns with ours on a volume of its own.
  *
+ * Both daemons get the same load. Files are requested at `--rate` per second, in pages like those
+ * of an agent; with 0, as fast as the daemon answers. A faster daemon then has the same pauses
+ * (garbage collection, commits) in less time, which raises its percentiles. Lookups are due at
+ * fixed times, so a long pause counts for every lookup that it delays.
+ *
  * Latencies are in microseconds. `idle` shows the noise of the machine. `cpu us` is the CPU time of
  * all daemon threads per file. Needs root and a C compiler.
  */
@@ -24,16 +29,20 @@ import { columns, fail } from '../output.js';
 import { quantile } from '../values.js';
 
 const DATA = Buffer.alloc(4096, 'data');
-const IDLE_MS = 200;
+const PAGE_FILES = 1000;
+/** Per page. */
+const IDLE_MS = 40;
 /** Warm-up rounds, for JIT compilation and the first block reads. */
 const WARM_UP = 2;
 const PROBED = 'probed';
 
-const USAGE = 'node dist/bench/archive/lookups.js [--files 5000] [--rounds 20] [--beside scoutfs.js]';
+const USAGE = `node dist/bench/archive/lookups.js [--files 5000] [--rounds 20] [--rate 20000]
+  [--beside scoutfs.js]`;
 
 const opts = optionsOf(USAGE, {
   files: { type: 'string', default: '5000' },
   rounds: { type: 'string', default: '20' },
+  rate: { type: 'string', default: '20000' },
   beside: { type: 'string' },
 });
 
@@ -82,6 +91,22 @@ async function populate({ rig, files }: Subject): Promise<void> {
   }
 }
 
+/** Runs a batch on all files, a page at a time. A daemon that falls behind the rate gets no pause. */
+async function runPages(files: Expected[], run: (page: Expected[]) => Promise<BatchStatus[]>):
+Promise<BatchStatus | undefined> {
+  const [fromUs, rate] = [nowUs(), Number(opts.rate)];
+  for (let done = 0; done < files.length;) {
+    const page = files.slice(done, done + PAGE_FILES);
+    const refused = (await run(page)).find(({ errno }) => errno !== null);
+    if (refused !== undefined) return refused;
+
+    done += page.length;
+    const pauseMs = rate === 0 ? 0 : (fromUs + done / rate * 1e6 - nowUs()) / 1000;
+    if (pauseMs > 0) await sleep(pauseMs);
+  }
+  return undefined;
+}
+
 async function runRound({ rig, files, results }: Subject, caller: string, round: number):
 Promise<void> {
   await using mount = await openFilesystem(rig.mnt);
@@ -92,7 +117,7 @@ Promise<void> {
     for (const [name, batch] of Object.entries(BATCHES)) {
       const beforeNs = allThreadsNs(rig.daemonPid);
       const fromUs = nowUs();
-      const refused = (await batch(mount, files, round)).find(({ errno }) => errno !== null);
+      const refused = await runPages(files, (page) => batch(mount, page, round));
       if (refused !== undefined) throw new Error(`${name}: inode ${refused.ino}: ${refused.errno}`);
       spans.push({ name, fromUs, toUs: nowUs(), cpuNs: allThreadsNs(rig.daemonPid) - beforeNs });
     }
