@@ -32,6 +32,7 @@ import {
 } from './coverage.js';
 import { takeOver } from './enter_parts.js';
 import type { InoSet } from './ino_set.js';
+import type { JournalProgress } from './journal.js';
 import type { Listing as Names, Prepared } from './lister.js';
 import { prepareListing } from './lister.js';
 import type { Maintained, MaintainOptions } from './maintain.js';
@@ -47,7 +48,7 @@ import type { Background } from './scan.js';
 import type { CatalogueState, PartEntry } from './state.js';
 import { StateFiles, changesCursor, coveredSeq, firstNeeded, isExpected, openStateFile }
   from './state.js';
-import type { CatalogueDeps, Destination } from './writer.js';
+import type { CatalogueDeps, Destination, PartOutcome, PartRequest } from './writer.js';
 import { confirmHead, tick, writePart } from './writer.js';
 
 export type { CatalogueDeps, Maintained, MaintainOptions };
@@ -141,6 +142,7 @@ export class Catalogue {
   /** This process is the `adopt` for which all others wait (`state/recovery.ts`). */
   isAdopting = false;
   private readonly entries = new PartEntries();
+  private readonly journalProgress: JournalProgress = new Map();
   private readonly pinned = new Set<number>();
   /** The last pass of `maintain` over all parts that has left them on every target. */
   private wholePass: { base: number; timeMs: number } | null = null;
@@ -169,8 +171,7 @@ export class Catalogue {
         if (!total.more && coveredSeq(await files.read()) < committedSeq) {
           ({ committedSeq } = await this.d.volume.stat());
         }
-        return writePart(this.d, files,
-          { lastSeq: committedSeq, prepared, upToDate: (from) => this.upToDate(files, from) });
+        return this.writePart(files, { lastSeq: committedSeq, prepared });
       });
       total.parts += lines > 0 ? 1 : 0;
       total.lines += lines;
@@ -183,8 +184,7 @@ export class Catalogue {
   async writeInBackground(background: Background): Promise<boolean> {
     await using files = await StateFiles.open(this.d.volume);
     const { committedSeq: lastSeq } = await this.d.volume.stat();
-    const { isVoid } = await writePart(this.d, files,
-      { lastSeq, background, upToDate: (from) => this.upToDate(files, from) });
+    const { isVoid } = await this.writePart(files, { lastSeq, background });
     return isVoid !== true;
   }
 
@@ -408,6 +408,12 @@ export class Catalogue {
     const state = await files.read();
     return (state.base ?? 0) > state.floor &&
       ((await this.coversAt(files, state, keepMs))?.base ?? 0) > state.floor;
+  }
+
+  private writePart(files: StateFiles, request: Omit<PartRequest, 'upToDate' | 'journalProgress'>):
+  Promise<PartOutcome> {
+    return writePart(this.d, files, { ...request, journalProgress: this.journalProgress,
+      upToDate: (from) => this.upToDate(files, from) });
   }
 
   private inTurn<T>(work: () => Promise<T>): Promise<T> {

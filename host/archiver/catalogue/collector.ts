@@ -39,6 +39,8 @@ import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 
 const RELISTINGS_MAX = 3;
+/** Of `limits.textBytes`: what the journal and a base each add to a part that is already full. */
+const RESERVED_TEXT_SHARE = 1 / 4;
 
 export interface PartLimits extends ListLimits {
   /** Changed inodes that start a new part. */
@@ -107,7 +109,10 @@ export class Collector {
   isUnfinished = false;
   /** The groups of the inodes that got a line. */
   readonly groups = new Set<number>();
-  /** The line that each inode of the journal has got; empty if none. It can lack users' xattrs. */
+  /**
+   * The line that each inode of the journal has got; empty if none. It can lack users' xattrs. The
+   * inodes that this part has no room for are absent.
+   */
   readonly journalled = new Map<number, string>();
   /** Some line is for an inode outside the manager's state. */
   hasUserLines = false;
@@ -157,6 +162,12 @@ export class Collector {
     return new Map([...this.lister.deferred, ...this.isUnfinished ? this.o.deferred : []]);
   }
 
+  /** @returns a test whether the text is full, and has also grown by a reserved share since now */
+  reserveText(): () => boolean {
+    const reservedUpToBytes = this.part.textBytes + RESERVED_TEXT_SHARE * this.o.limits.textBytes;
+    return () => this.hasFilledText(0) && this.part.textBytes >= reservedUpToBytes;
+  }
+
   /** Describes inodes, with everything that they refer to. */
   async add(inos: readonly number[]): Promise<void> {
     for (const ino of inos) this.enqueue(ino);
@@ -195,7 +206,10 @@ export class Collector {
   /** Describes the inodes of the journal as they are now, or records that they are deleted. */
   async addJournalled(): Promise<void> {
     const { journal = [] } = this.o;
-    await this.add(journal.map(({ ino }) => ino));
+    const inos = new Set(journal.filter(({ isCovered }) => !isCovered).map(({ ino }) => ino));
+    await this.addUntil([...inos], Infinity, this.reserveText());
+    for (const { ino } of journal) if (this.isUnseen(ino)) this.journalled.delete(ino);
+
     const deleted = journal.filter(({ ino }) => this.vanished.has(ino))
       .flatMap(({ text }) => decoded(text) ?? []);
     await this.add(deleted.flatMap(({ links }) => links.map(({ dir }) => dir)));

@@ -66,8 +66,9 @@ function isCoveredBy(line: InodeLine, now: InodeLine | null): boolean {
 function missedIn(batch: Batch, described: ReadonlyMap<number, string>): InodeLine[] {
   const changed = new Set<number>();
   for (const { ino, text } of batch.lines) {
-    const now = described.get(ino) ?? '';
-    const line = text === now || hasSameCopy(text, now) ? null : decoded(text);
+    const now = described.get(ino);
+    if (now === undefined || text === now || hasSameCopy(text, now)) continue;
+    const line = decoded(text);
     if (line !== null && !isCoveredBy(line, decoded(now))) changed.add(ino);
   }
   if (changed.size === 0) return [];
@@ -75,7 +76,7 @@ function missedIn(batch: Batch, described: ReadonlyMap<number, string>): InodeLi
   const lines = batch.lines.flatMap(({ text }) => decoded(text) ?? []);
   const byIno = new Map(lines.map((line) => [line.ino, line]));
   const missed = new Set<InodeLine>();
-  for (const file of lines.filter((line) => typeOf(line) === 'file')) {
+  for (const file of lines.filter((line) => typeOf(line) === 'file' && described.has(line.ino))) {
     // A set visits the members that are added during the loop.
     const path = new Set([file]);
     for (const { links } of path) for (const { dir } of links) path.add(byIno.get(dir) ?? file);
@@ -90,7 +91,7 @@ function fits({ lines, places }: Interim, line: InodeLine): boolean {
     : typeOf(line) === 'directory' && isCoveredBy(other, line);
 }
 
-/** @param described the lines that the regular part has for the inodes of the batches */
+/** @param described as `Collector.journalled` */
 export function planInterim(batches: readonly Batch[], described: ReadonlyMap<number, string>):
 Interim[] {
   const parts: Interim[] = [];

@@ -5,7 +5,8 @@
  *   journal: arc.copied.TIME.SINCE.ID.PAGES.PAGE   gzipped lines of files and of their ancestors
  *
  * A *batch* has the files of one container, or one file with segments. TIME is when their copies
- * were confirmed, and SINCE the time of their oldest change.
+ * were confirmed, and SINCE the time of their oldest change. Users choose the size of xattrs, so
+ * the present lines of a batch's files can need several parts.
  *
  * Invariants
  *   - a batch is stored before its records, by the same mount, so it is durable if one of them is
@@ -37,7 +38,15 @@ export interface BatchName {
 export interface JournalLine {
   ino: number;
   text: string;
+  /** An earlier part has covered it. */
+  isCovered: boolean;
 }
+
+/**
+ * By the prefix of a batch that needs a further part: the inodes that are covered. Without it, a
+ * part only repeats their lines.
+ */
+export type JournalProgress = Map<string, ReadonlySet<number>>;
 
 export interface Batch extends BatchName {
   lines: JournalLine[];
@@ -88,25 +97,45 @@ async function readText(file: Inode, { prefix, pages }: BatchName): Promise<stri
 
 /** The oldest batches, as many as one part takes. Also removes what killed writers have left. */
 export async function loadBatches(volume: Volume, limits: { inodes: number; textBytes: number },
-  nowMs: number): Promise<{ batches: Batch[]; more: boolean }> {
+  nowMs: number, progress?: JournalProgress): Promise<{ batches: Batch[]; more: boolean }> {
   const batches: Batch[] = [];
   await using file = await volume.openPath(JOURNAL_FILE);
   if (file === null) return { batches, more: false };
-  let [inodes, bytes] = [0, 0];
+
+  let inodes = 0;
+  let bytes = 0;
   for (const name of await batchesIn(file)) {
     if (!name.isWhole && !isOlder(name.timeMs, nowMs, DAY_MS)) continue;
     if (inodes >= limits.inodes || bytes >= limits.textBytes || batches.length === BATCHES_MAX) {
       return { batches, more: true };
     }
     const text = await readText(file, name);
-    const lines = text.split('\n').map((line) => ({ ino: inoOfLine(line) ?? 0, text: line }))
-      .filter(({ ino }) => ino !== 0);
+    const covered = progress?.get(name.prefix);
+    const lines: JournalLine[] = [];
+    for (const line of text.split('\n')) {
+      const ino = inoOfLine(line);
+      if (ino !== null) lines.push({ ino, text: line, isCovered: covered?.has(ino) === true });
+    }
     if (lines.length === 0) await removeBatches(volume, [name]);
     else batches.push({ ...name, lines });
     inodes += lines.length;
     bytes += text.length;
   }
   return { batches, more: false };
+}
+
+/**
+ * Removes the batches that are covered now, and notes the progress of the others.
+ * @param examined the inodes that the confirmed part covers
+ */
+export async function retireBatches(volume: Volume, batches: readonly Batch[],
+  examined: ReadonlyMap<number, unknown>, progress: JournalProgress): Promise<void> {
+  progress.clear();
+  for (const { prefix, lines } of batches) {
+    const covered = lines.filter(({ ino, isCovered }) => isCovered || examined.has(ino));
+    if (covered.length < lines.length) progress.set(prefix, new Set(covered.map(({ ino }) => ino)));
+  }
+  await removeBatches(volume, batches.filter(({ prefix }) => !progress.has(prefix)));
 }
 
 export async function removeBatches(volume: Volume, batches: readonly BatchName[]): Promise<void> {

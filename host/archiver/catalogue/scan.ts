@@ -33,7 +33,7 @@ import { StateFiles, changesCursor, firstNeeded } from './state.js';
 
 /** Inode numbers that are handed to the collector together. */
 const BATCH_INODES = 8192;
-/** A base advances by so many inodes even in a part that its changes have filled. */
+/** A base advances by so many short lines even in a part that its changes have filled. */
 const SLICE_INODES_MIN = 256;
 /** The inode number of a scan that has passed all inodes. */
 const SCANNED = Number.MAX_SAFE_INTEGER;
@@ -144,21 +144,23 @@ async function collectRecent(volume: Volume, collector: Collector, lastSeq: bigi
   for await (const { ino } of volume.recentInodes(lastSeq)) {
     if (inos.push(Number(ino)) === RECENT_INODES_MAX) break;
   }
-  await collector.add(inos);
+  await collector.addUntil(inos, Infinity, collector.reserveText());
 }
 
 /** @param changes where the changes of this part have ended @returns the cursors after the part */
 async function collectSlice(w: Walk, state: CatalogueState, changes: Position, inodes: number):
 Promise<Pick<CatalogueState, 'cursor' | 'sinceInit'> & { ino: number }> {
-  const [{ collector }, { base, scan, groups, sinceInit }] = [w, state];
-  const [inodesMax, directoriesMax] =
-    [collector.inodeCount + inodes, collector.directoryCount + SLICE_DIRECTORIES_MAX];
+  const { collector } = w;
+  const { base, scan, groups, sinceInit } = state;
+  const inodesMax = collector.inodeCount + inodes;
+  const directoriesMax = collector.directoryCount + SLICE_DIRECTORIES_MAX;
+  const hasUsedReserve = collector.reserveText();
   const inodesMin = collector.inodeCount + Math.min(w.batchInodes, inodes, SLICE_INODES_MIN);
   const slice = { ...w, batchInodes: Math.min(w.batchInodes, inodes),
     room: () => Math.max(inodesMin - collector.inodeCount,
       Math.min(inodesMax - collector.inodeCount, w.room())),
-    isFull: () => collector.inodeCount >= inodesMin &&
-      (w.isFull() || collector.directoryCount >= directoriesMax) };
+    isFull: () => hasUsedReserve() || (collector.inodeCount >= inodesMin &&
+      (w.isFull() || collector.directoryCount >= directoriesMax)) };
   if (base !== null) {
     const ino = await walkNumbers(slice, scan?.ino ?? 1, groups, inodes);
     return { cursor: changes, sinceInit, ino };
@@ -182,7 +184,8 @@ Promise<Pick<CatalogueState, 'failed' | 'groups' | 'incomplete' | 'deferred'>> {
       `catalogue: ${failed.length} inodes cannot be read; run 'scoutfs doctor'` });
   }
   const groups = state.groups.union(InoSet.of([...collector.groups])).coarsened(GROUP_RUNS_MAX);
-  const [whole, partial]: [number[], number[]] = [[], []];
+  const whole: number[] = [];
+  const partial: number[] = [];
   for (const [ino, isIncomplete] of collector.described) (isIncomplete ? partial : whole).push(ino);
   const incomplete =
     state.incomplete.minus(InoSet.of(whole)).union(InoSet.of(partial)).coarsened(GROUP_RUNS_MAX);
@@ -192,7 +195,9 @@ Promise<Pick<CatalogueState, 'failed' | 'groups' | 'incomplete' | 'deferred'>> {
 /** Fills the collector. @returns the state after the part; null if it is abandoned */
 export async function collect(d: ScanDeps, state: CatalogueState, collector: Collector,
   { lastSeq, firstKnown, background, isRequired }: ScanOptions): Promise<CatalogueState | null> {
-  const [{ volume }, limits, timeMs] = [d, { ...PART_LIMITS, ...d.limits }, nowMs(d.clock)];
+  const { volume } = d;
+  const limits = { ...PART_LIMITS, ...d.limits };
+  const timeMs = nowMs(d.clock);
   const isOfBase = state.scan !== null || state.base === null || state.base < firstKnown ||
     isBaseDue(d, state, timeMs, limits.sliceInodes);
   const scan = state.scan ?? (isOfBase ? { from: state.next, ino: 1 } : null);

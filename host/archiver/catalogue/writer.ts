@@ -41,7 +41,8 @@ import { Collector, PART_LIMITS } from './collector.js';
 import { markFull } from './coverage.js';
 import type { Interim } from './interim.js';
 import { planInterim, stampsOf } from './interim.js';
-import { loadBatches, removeBatches } from './journal.js';
+import type { JournalProgress } from './journal.js';
+import { loadBatches, retireBatches } from './journal.js';
 import { ROOT_INO } from './line.js';
 import type { Prepared } from './lister.js';
 import type { PartHeader } from './part.js';
@@ -103,6 +104,7 @@ export interface PartRequest {
    * unreachable. It throws if the volume must not write to the targets.
    */
   upToDate(from: number): Promise<Destination>;
+  journalProgress: JournalProgress;
   prepared?: Prepared | undefined;
   /** Without it, the caller has the turn in the queue. */
   background?: Background;
@@ -274,7 +276,7 @@ async function confirm(d: CatalogueDeps, files: StateFiles, draft: Draft, claime
  */
 export async function writePart(d: CatalogueDeps, files: StateFiles, request: PartRequest):
 Promise<PartOutcome> {
-  const { lastSeq, prepared, background } = request;
+  const { lastSeq, journalProgress, prepared, background } = request;
   const inTurn = <T>(work: () => Promise<T>): Promise<T> =>
     (background && d.queue?.run(work)) ?? work();
   const state = await inTurn(() => files.read());
@@ -288,7 +290,7 @@ Promise<PartOutcome> {
     cursor: changesCursor(state), deferred: state.deferred, prepared,
     ignored: await managerFiles(d.volume),
   };
-  const journal = await loadBatches(d.volume, options.limits, nowMs(d.clock));
+  const journal = await loadBatches(d.volume, options.limits, nowMs(d.clock), journalProgress);
   const collector = new Collector({ ...options, journal: journal.batches.flatMap((b) => b.lines) });
   const rules = await presentRules(d.volume, d.log);
   const isRequired = rules !== null && rules.digest !== state.quota?.digest;
@@ -317,12 +319,15 @@ Promise<PartOutcome> {
     if (!await confirm(d, files, draft, entered.claimed, entered.part.id)) return VOID;
     for (const part of entered.interim) holders = await putOnAny(d, part, [], holders);
     const isPostponed = planned.length < missed.length;
-    if (!isPostponed) await removeBatches(d.volume, journal.batches);
+    if (!isPostponed) {
+      await retireBatches(d.volume, journal.batches, collector.journalled, journalProgress);
+    }
     await d.volume.sync();
 
     // Another writer can have stopped among later changes, which this request never reaches.
     const cursor = changesCursor(after);
     const hasChangesLeft = cursor.ino !== INO_MAX && cursor.seq <= lastSeq;
-    return { lines, more: collector.isUnfinished || hasChangesLeft || isPostponed || journal.more };
+    const hasBatchesLeft = isPostponed || journal.more || journalProgress.size > 0;
+    return { lines, more: collector.isUnfinished || hasChangesLeft || hasBatchesLeft };
   });
 }

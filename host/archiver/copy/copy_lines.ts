@@ -19,8 +19,8 @@ import { rowPages } from '../volume/row_pages.js';
 import type { XattrChange } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 
-/** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
-const TEXT_BYTES_MAX = 24 << 20;
+/** In units of a part's text. Beyond one unit, long lines become `incomplete`. */
+const TEXT_PARTS_MAX = 3 / 2;
 
 export interface Copied {
   file: Candidate;
@@ -54,8 +54,16 @@ export class CopyLines {
   /** The directories that have an entry there, and are still to be read. */
   private readonly unread: bigint[] = [];
   private textBytes = 0;
+  private readonly partTextBytes: number;
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context) {
+    this.partTextBytes = ctx.catalogue.limits.textBytes;
+  }
+
+  /** The container has to end, because even an `incomplete` line has its ACLs and many names. */
+  get isFull(): boolean {
+    return this.textBytes >= TEXT_PARTS_MAX * this.partTextBytes;
+  }
 
   /** Call it before the last check that the file is unchanged. */
   async describe(row: Row, c: Candidate): Promise<void> {
@@ -120,8 +128,10 @@ export class CopyLines {
 
   private bounded(found: Description | null): InodeLine | null {
     if (found === null) return null;
-    this.textBytes += found.line.length;
-    return this.textBytes > TEXT_BYTES_MAX && found.line.length > LONG_LINE_BYTES
-      ? { ...essentialsOf(found.inode), holes: [] } : found.inode;
+    const { length } = found.line;
+    const isTooLong = length > LONG_LINE_BYTES && this.textBytes + length > this.partTextBytes;
+    const { inode, line } = isTooLong ? fitted({ ...essentialsOf(found.inode), holes: [] }) : found;
+    this.textBytes += line.length;
+    return inode;
   }
 }
