@@ -12,13 +12,14 @@
  *   - with the deletion of a file, a part has the file that took its name (`addSuccessors`). The
  *     deletion is therefore recorded only after a listing of its directory, and brings in the
  *     directories that share hard links with that one.
- *   - an inode that cannot be read goes to `failed` and does not stop the others
+ *   - an inode that cannot be read goes to `failed` and does not stop the others. It becomes a
+ *     known child of its present directories, so that its deletion is found.
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { isBusy } from '../state/busy.js';
 import { ledgerPath } from '../state/ledger.js';
-import { isMountGone } from '../stop.js';
+import { ignoreUnlessFatal, isMountGone } from '../stop.js';
 import type { Read, RowDeps } from '../volume/row_pages.js';
 import { rowPages, withOpen } from '../volume/row_pages.js';
 import { STATE_DIR } from '../volume/state_paths.js';
@@ -66,7 +67,7 @@ export interface CollectorOptions extends ListerOptions, RowDeps {
 }
 
 interface Directory {
-  /** Children that got a line with a link in this directory. */
+  /** Children that got a line with a link in this directory, or that cannot be read. */
   added: number[];
   /** Those links, as `nameKey`. */
   names: Set<string>;
@@ -89,7 +90,8 @@ interface Visit {
   /** Of a directory. */
   stat: InodeStat | null;
   containers: bigint[];
-  failure?: { error: unknown };
+  /** `dirs` are the directories that have its names. */
+  failure?: { error: unknown; dirs: number[] };
 }
 
 const nameKey = (ino: number | bigint, name: Buffer): string => `${ino}/${name.toString('latin1')}`;
@@ -123,6 +125,7 @@ export class Collector {
   private readonly directories = new Map<number, Directory>();
   /** Seen, found deleted, and not yet recorded. */
   private readonly vanished = new Set<number>();
+  private readonly dirsOfFailed = new Map<number, number[]>();
   private readonly queue: number[] = [];
   private readonly toPlan = new Map<number, InodeStat>();
   private readonly toList: number[] = [];
@@ -331,16 +334,23 @@ export class Collector {
         if (visit.found !== null) visit.containers = containersOf(visit.found.inode);
       } catch (e) {
         await unlessDeleted(this.o.volume, read.ino, e)
-          .catch((error: unknown) => { visit.failure = { error }; });
+          .catch((error: unknown) => this.noteFailure(visit, error));
       }
     }
 
     const errors = await this.findLedgers(visits.flatMap(({ containers }) => containers));
     for (const visit of errors.size === 0 ? [] : visits) {
       const container = visit.containers.find((each) => errors.has(each));
-      if (container !== undefined) visit.failure = { error: errors.get(container) };
+      if (container !== undefined) await this.noteFailure(visit, errors.get(container));
     }
     return visits;
+  }
+
+  /** The names of an inode can be read under a lease. A leased file without any is deleted. */
+  private async noteFailure(visit: Visit, error: unknown): Promise<void> {
+    const links = await this.o.volume.links(BigInt(visit.ino)).catch(ignoreUnlessFatal);
+    if (links?.length === 0 && isBusy(error)) visit.found = null;
+    else visit.failure = { error, dirs: links?.map(({ dirIno }) => Number(dirIno)) ?? [] };
   }
 
   /** @returns the errors of the lookups that have failed */
@@ -369,6 +379,8 @@ export class Collector {
   private enter({ ino, found, stat, containers, failure }: Visit): void {
     if (failure !== undefined) {
       this.fail(ino, failure.error);
+      this.dirsOfFailed.set(ino, failure.dirs);
+      for (const dir of failure.dirs) this.directory(dir).added.push(ino);
     } else if (found === null) {
       this.vanished.add(ino);
     } else if (!fitsLine(found.line)) {
@@ -466,7 +478,8 @@ export class Collector {
   Promise<void> {
     const { names } = this.directory(Number(dir.ino));
     const fromBytes = this.part.textBytes - this.successorBytes;
-    let [entries, next] = [newest, end.next];
+    let entries = newest;
+    let next = end.next;
     // A listing ends where the directory ended at its start.
     for (let round = 0; round < RELISTINGS_MAX; round++) {
       for await (const entry of dir.entries(next)) {
@@ -481,7 +494,8 @@ export class Collector {
         const age = isFile ? await ageOf(this.o, Number(dir.ino), ino) : 'changed';
         if (age === 'listed') break;
         if (age === 'described') continue;
-        for (const set of [visited, this.seen]) set.add(Number(ino));
+        visited.add(Number(ino));
+        this.seen.add(Number(ino));
         await this.visit([Number(ino)]);
         isReplacedAgain ||= !names.has(nameKey(ino, name));
       }
@@ -503,6 +517,8 @@ export class Collector {
         if (mustWait || !await this.resolve(ino, mayWait)) return false;
       }
       this.directory(dir).removed.push(ino);
+      // The deletion of a directory is found only once it has a line.
+      for (const present of this.dirsOfFailed.get(ino) ?? []) this.enqueue(present);
     }
     return true;
   }
