@@ -8,8 +8,9 @@ import { planInterim } from '../../host/archiver/catalogue/interim.js';
 import { loadBatches } from '../../host/archiver/catalogue/journal.js';
 import { decodeLine, encodeLine } from '../../host/archiver/catalogue/line.js';
 import { openStateFile } from '../../host/archiver/catalogue/state.js';
-import { ALL_SHARES, START } from '../../host/archiver/state/cursor.js';
+import { ALL_SHARES, Cursor, START, readCursor } from '../../host/archiver/state/cursor.js';
 import { parseRecordName, referenceName } from '../../host/archiver/state/record.js';
+import { DAY_MS } from '../../host/archiver/tuning.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { countCalls } from './call_counts.js';
@@ -94,6 +95,26 @@ void t.test('a leased file whose writer waits for space does not block the walk'
   });
   await copyStep(s, volume, [ino]);
   t.strictSame(s.copied('leased', 'other'), ['other']);
+});
+
+void t.test('a rescan reports the unreadable ledger of a file once', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  await s.once();
+  await s.clock.advance(8 * DAY_MS);
+
+  const volume = s.mount.volume();
+  const openPath = volume.openPath.bind(volume);
+  volume.openPath = (path) =>
+    (String(path).includes('containers/') ? Promise.reject(errnoError('EIO')) : openPath(path));
+  await s.with(async (ctx) => {
+    const { copy, seqTimes } = new Workers(ctx, await Roster.create(ctx), false);
+    await seqTimes.tick();
+    await new Cursor(volume, ctx.state, 'release').store(await readCursor(ctx.state, 'copy'));
+    await copy.rescan(ALL_SHARES);
+    t.equal(ctx.stats.counters.failedFiles, 1);
+  }, volume);
 });
 
 void t.test('a record that waits for an inode lock does not delay the others', async (t) => {
