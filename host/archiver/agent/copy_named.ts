@@ -112,9 +112,12 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
   const { unscannedSeq } = await ctx.catalogue.coverage();
   await copyNow(ctx, batch.map((file) => file.ino));
   let open = batch;
-  const [copied, exempt] = [new Map<F, Copied>(), new Set<F>()];
+  const copied = new Map<F, Copied>();
+  const exempt = new Set<F>();
   for (const isLast of [false, true]) {
-    const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as F[]];
+    const ledgers = new LedgerCache(ctx);
+    const lacking = new Set<bigint>();
+    const left: F[] = [];
     const leased: bigint[] = [];
     const note = (file: F, result: Check): void => {
       if (result === 'exempt') exempt.add(file);

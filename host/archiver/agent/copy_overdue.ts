@@ -113,7 +113,8 @@ export class OverdueCopies {
    */
   private async scan(shares: readonly number[], cursor: Cursor): Promise<boolean> {
     const { ctx, ctx: { clock, state, tuning, volume }, seqTimes: { committedSeq } } = this;
-    const [nowMs, to] = [ctx.now(), endOf(committedSeq)];
+    const nowMs = ctx.now();
+    const to = endOf(committedSeq);
     const from = later(earliest(shares.map((share) => cursor.positionOf(share))),
       this.scanned.shares === shares.join() ? this.scanned.to : START);
     const note = (positions: readonly Position[]): Promise<void> =>
@@ -135,7 +136,8 @@ export class OverdueCopies {
       this.scanned = { shares: shares.join(), to: positions.at(-1) as Position };
       if (ctx.mode === 'agent' && positions.length === tuning.batchFiles) return true;
     }
-    [this.scanned, this.watchedMs] = [{ shares: shares.join(), to }, nowMs];
+    this.scanned = { shares: shares.join(), to };
+    this.watchedMs = nowMs;
     return false;
   }
 
@@ -262,7 +264,8 @@ export class OverdueCopies {
   }
 
   private plan(view: FileView, { sinceMs, isInterrupted }: FirstChange): Candidate[] {
-    const [{ ctx }, { stat, failure }] = [this, view];
+    const { ctx } = this;
+    const { stat, failure } = view;
     const isFailing = view.isUnverified ||
       (failure?.step === 'copy' && !isOlder(failure.at, ctx.now(), ctx.tuning.retryMs));
     if (isFailing || this.pressure.waitedFor.has(view.ino) || !Number.isSafeInteger(stat.size)) {

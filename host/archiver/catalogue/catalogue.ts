@@ -194,7 +194,8 @@ export class Catalogue {
     const dirs = [...(await this.state()).deferred.keys()];
     while (dirs.length > 0) {
       await using file = await openStateFile(volume, 'children');
-      const [state, prepared] = [await this.state(), new Map<number, Names | null>()];
+      const state = await this.state();
+      const prepared = new Map<number, Names | null>();
       const o = { volume, limits, children: new Children(file, random),
         cursor: changesCursor(state), deferred: state.deferred };
       for (let bytes = 0; dirs.length > 0 && bytes < limits.listedBytes;) {
@@ -313,7 +314,9 @@ export class Catalogue {
   async retainedParts(): Promise<RetainedParts> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const [state, parts, needed] = [await files.read(), [] as ListedPart[], [] as ListedPart[]];
+    const state = await files.read();
+    const parts: ListedPart[] = [];
+    const needed: ListedPart[] = [];
     const { floor, next } = state;
     for (const part of store.parts) {
       const entry = await files.part(part.number);
@@ -389,7 +392,8 @@ export class Catalogue {
       ? this.inTurn(async () => repair(await list())) : repair(await this.inTurn(list)));
     const pass = await (isBulk ? this.d.queue?.forFilling().run(fill) ?? fill()
       : lacking > 0 ? fill() : repair(listing));
-    const [{ result }, { state: { base, next }, isWhole }] = [pass, listing];
+    const { result } = pass;
+    const { state: { base, next }, isWhole } = listing;
     // A target gets no new parts while it lacks older ones.
     if (!isLastRound && result.filled > 0 && (await files.read()).next > next) {
       result.filled += (await this.maintain({ keepMs: null, isForRelease: true }, lacking)).filled;
@@ -422,12 +426,14 @@ export class Catalogue {
 
   /** The parts that a reachable target lacks; 0 unless one of them is in the current chain. */
   private async countLacking(files: StateFiles, { state, store }: Listing): Promise<number> {
-    let [count, newest] = [0, 0];
+    let count = 0;
+    let newest = 0;
     for (const { number, replicas } of store.parts) {
       if (store.reachable.every((each) => replicas.some(({ target }) => target === each))) continue;
       const entry = await this.entries.get(files, state, number);
       if (entry?.expired === true || isUploading(this.d, entry)) continue;
-      [count, newest] = [count + 1, number];
+      count++;
+      newest = number;
     }
     return newest >= (state.base ?? 0) ? count : 0;
   }

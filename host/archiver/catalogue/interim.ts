@@ -96,7 +96,8 @@ export function planInterim(batches: readonly Batch[], described: ReadonlyMap<nu
 Interim[] {
   const parts: Interim[] = [];
   for (const batch of batches) {
-    const [missed, { timeMs }] = [missedIn(batch, described), batch];
+    const missed = missedIn(batch, described);
+    const { timeMs } = batch;
     if (missed.length === 0) continue;
     const last = parts.at(-1);
     const isNewer = missed.some((line) =>

@@ -79,7 +79,8 @@ Promise<'changed' | 'described' | 'listed'> {
 async function listNames(dir: Inode, known: Known, from: Omit<Listing, 'isCurrent'> | null,
   checkStop?: () => void): Promise<Listing> {
   const end = { ...from?.end ?? { size: 0, next: 0n } };
-  const [inos, newest] = [new InoSetBuilder(from?.inos ?? InoSet.EMPTY), [...from?.newest ?? []]];
+  const inos = new InoSetBuilder(from?.inos ?? InoSet.EMPTY);
+  const newest = [...from?.newest ?? []];
   let isCurrent = false;
   // A name that is added after the stat fails the comparison, or hides a removal until the next.
   for (let attempt = 0; attempt < LIST_ATTEMPTS && !isCurrent; attempt++) {
@@ -146,7 +147,8 @@ export class Lister {
    * listed even without known children, because the listing restores a set that was lost.
    */
   async isNew(dir: number): Promise<boolean> {
-    const [{ children, cursor, deferred, limits }, stat] = [this.o, this.stats.get(dir)];
+    const { children, cursor, deferred, limits } = this.o;
+    const stat = this.stats.get(dir);
     // A directory keeps the data seq of its creation.
     if (stat === undefined || stat.dataSeq <= cursor.seq) return false;
     // A larger one needs the tail of a listing, from which the next one continues.
@@ -158,7 +160,8 @@ export class Lister {
 
   /** Defers a directory if a whole listing is too much. @returns whether it is deferred */
   defers(dir: number): boolean {
-    const [{ limits, prepared }, sizeBytes] = [this.o, this.stats.get(dir)?.size ?? 0];
+    const { limits, prepared } = this.o;
+    const sizeBytes = this.stats.get(dir)?.size ?? 0;
     if (prepared?.has(dir) === true) return false;
     // `isFull` is an estimate, and ends a part only after a batch of inodes.
     const limitBytes = this.listedBytes > 2 * limits.listedBytes
@@ -179,7 +182,8 @@ export class Lister {
    * @returns null if it is deferred
    */
   async list(open: Inode, isRequired: boolean): Promise<{ known: Known; listing: Listing } | null> {
-    const [{ children, cursor }, dir] = [this.o, Number(open.ino)];
+    const { children, cursor } = this.o;
+    const dir = Number(open.ino);
     const prepared = this.o.prepared?.get(dir) ?? null;
     if (prepared === null && !isRequired && this.deferred.has(dir)) return null;
     // The search for successors needs the whole set.

@@ -198,7 +198,8 @@ export function tick(d: CatalogueDeps, state: CatalogueState): Promise<Elapsed> 
 /** Completes the entry of the newest part. A kill can leave that to the next writer. */
 export async function confirmHead(d: CatalogueDeps, files: StateFiles, state: CatalogueState):
 Promise<void> {
-  const [{ head, failed }, base] = [state, firstNeeded(state)];
+  const { head, failed } = state;
+  const base = firstNeeded(state);
   const entry = head === null ? null : await files.part(numberOfId(head));
   if (head === null || entry === null || entry.confirmed) return;
   // Its age counts from now: only now is it certain that a target has it.
@@ -236,7 +237,8 @@ Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null>
   // Each part needs a millisecond of its own, or `restore --at` could not select it.
   if (planned.length > 0) await d.clock.sleep?.(planned.length + 1);
   // Numbers give the order. A time that was forced to ascend would stay wrong after a clock jump.
-  const [timeMs, elapsedMs] = [nowMs(d.clock), (await tick(d, state)).ms];
+  const timeMs = nowMs(d.clock);
+  const elapsedMs = (await tick(d, state)).ms;
   const interim = await finishInterim(d, draft, timeMs);
   const id = partId(number, timeMs, d.random.bytes(8), timeline?.id);
   const claimed = await files.swap(state, { next: number + 1, timeMs, elapsedMs });

@@ -194,7 +194,8 @@ export class CopyJobs {
   /** The offered files that need a copy. The offer's `dataSeq` is committed, so a write shows. */
   private async plan(inos: readonly bigint[], offer: Fields): Promise<Queued[]> {
     const { ctx, targets } = this;
-    const [ledgers, files] = [new LedgerCache(ctx), [] as Queued[]];
+    const ledgers = new LedgerCache(ctx);
+    const files: Queued[] = [];
     const lastSeq = u64Of(offer['dataSeq'], OFFER);
     for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
       const found = await inspectAll(ctx, page, leaveToOwner);

@@ -24,7 +24,8 @@ export async function recoverRecords(ctx: Context, inos: readonly bigint[]): Pro
 export async function copyNow(ctx: Context, inos: readonly bigint[]): Promise<Set<string>> {
   const { committedSeq } = await ctx.volume.stat();
   const ledgers = new LedgerCache(ctx);
-  const [candidates, unrecorded]: [Candidate[], bigint[]] = [[], []];
+  const candidates: Candidate[] = [];
+  const unrecorded: bigint[] = [];
   const fail: OnError = (ino, e) => markFailed(ctx, ino, 'copy', e);
   for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
     const files = await inspectAll(ctx, page, fail);

@@ -182,7 +182,8 @@ export async function* filesBelow(d: RowDeps, top: bigint,
 AsyncGenerator<Read<DirEntry>[], void, undefined> {
   const dirs = [{ ino: top, from: 0n }];
   for (let next = dirs.pop(); next !== undefined; next = dirs.pop()) {
-    const [{ ino, from }, { length }] = [next, dirs];
+    const { ino, from } = next;
+    const { length } = dirs;
     await using dir = await d.volume.open(ino);
     let others = 0;
     const entries = entriesOf(dir, from, visited, (entry) => {

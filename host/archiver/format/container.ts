@@ -137,7 +137,8 @@ export class ChunkJoiner {
 
   private flush(): Buffer {
     const full = this.chunk.subarray(0, this.used);
-    [this.chunk, this.used] = [this.chunk.subarray(this.used), 0];
+    this.chunk = this.chunk.subarray(this.used);
+    this.used = 0;
     this.hash.update(full);
     return full;
   }
@@ -216,7 +217,8 @@ export class ContainerWriter {
    */
   addHashed(member: Member, data: readonly Uint8Array[], sha256: string):
   { placed: Placed; chunks: Uint8Array[] } {
-    const [{ out }, { path, size }] = [this, member];
+    const { out } = this;
+    const { path, size } = member;
     assert(this.state === 'idle' && lengthOf(data) === size, 'a whole member is added in its turn');
     const chunks = out.write(encodeHeaders(member));
     const offset = out.size;

@@ -331,7 +331,8 @@ export function gapsOfScan(scan: Scan,
   // Files can have the same contents. Gaps only add up, so the true shifts never decrease.
   const matches =
     [...matchesOf(scan, segments)].sort((a, b) => a.offset - b.offset || b.shift - a.shift);
-  const [gaps, found] = [[] as Gap[], new Set<number>()];
+  const gaps: Gap[] = [];
+  const found = new Set<number>();
   let removed = 0;
   for (const { start, offset, shift } of longestAscending(matches, (match) => match.shift)) {
     if (shift > removed) gaps.push([start + removed, shift - removed]);

@@ -165,7 +165,8 @@ export function decodeRecords(bytes: Buffer): Map<string, string> {
   const text = latin1(bytes);
   const records = new Map<string, string>();
   for (let at = 0; at < text.length;) {
-    const [space, equals] = [text.indexOf(' ', at), text.indexOf('=', at)];
+    const space = text.indexOf(' ', at);
+    const equals = text.indexOf('=', at);
     const end = at + Number(text.slice(at, space));
     if (!(at < space && space < equals && equals < end) || text[end - 1] !== '\n') {
       throw corruptTar('invalid pax record');

@@ -23,7 +23,9 @@ export const HASH_MEMBERS: Task<Range[], string[]> = {
 export const FIND_DATA: Task<{ at: number; blockBytes: number }, Range[]> = {
   name: 'find data',
   run({ at, blockBytes }, { input }) {
-    const [bytes, zeros, ranges] = [input[0] as Buffer, Buffer.alloc(blockBytes), [] as Range[]];
+    const bytes = input[0] as Buffer;
+    const zeros = Buffer.alloc(blockBytes);
+    const ranges: Range[] = [];
     for (let offset = 0, length; offset < bytes.length; offset += length) {
       length = Math.min(bytes.length - offset, blockBytes - (at + offset) % blockBytes);
       if (bytes.compare(zeros, 0, length, offset, offset + length) === 0) continue;
