@@ -221,10 +221,10 @@ export class Filesystem extends Descriptor {
    * that all mounts have committed are listed, so no entry appears later at a position already
    * passed.
    */
-  async *inodes(index: SeqIndex, first: SeqPosition = { seq: 0n, ino: 0n },
+  inodes(index: SeqIndex, first: SeqPosition = { seq: 0n, ino: 0n },
     last: SeqPosition = { seq: U64_MAX, minor: U32_MAX, ino: U64_MAX },
   ): AsyncGenerator<Required<SeqPosition>, void, undefined> {
-    yield* this.walk(index === 'data' ? WALK_DATA_SEQ : WALK_META_SEQ, first, last);
+    return this.walk(index === 'data' ? WALK_DATA_SEQ : WALK_META_SEQ, first, last);
   }
 
   /**
