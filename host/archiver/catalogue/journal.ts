@@ -138,7 +138,7 @@ export async function retireBatches(volume: Volume, batches: readonly Batch[],
   await removeBatches(volume, batches.filter(({ prefix }) => !progress.has(prefix)));
 }
 
-export async function removeBatches(volume: Volume, batches: readonly BatchName[]): Promise<void> {
+async function removeBatches(volume: Volume, batches: readonly BatchName[]): Promise<void> {
   await using file = batches.length === 0 ? null : await volume.openPath(JOURNAL_FILE);
   for (const { prefix, pages } of batches) {
     for (let page = 0; page < pages; page++) await file?.removeXattr(`${prefix}.${page}`);

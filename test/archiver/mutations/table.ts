@@ -25,6 +25,7 @@ export type Edit = readonly [file: string, from: string, to: string, followedBy?
 export const CASE_FILES = {
   'agent.slow': () => import('../agent.slow.test.js'),
   'batch': () => import('../batch.test.js'),
+  'catalogue/large_xattrs.slow': () => import('../catalogue/large_xattrs.slow.test.js'),
   'combined_faults.slow': () => import('../combined_faults.slow.test.js'),
   'evidence.slow': () => import('../evidence.slow.test.js'),
   'forks_usable.slow': () => import('../forks_usable.slow.test.js'),
@@ -226,7 +227,7 @@ export const MUTATIONS: readonly Mutation[] = [
     sim: { check: 'recovery', faults: [] },
     edits: [['copy/record_copies.js', 'await lines.store(all)', SKIP]] },
   { name: 'a batch leaves the journal before all its files are in parts',
-    test: ['large_xattrs.slow', 'keeps its deleted files'],
+    test: ['catalogue/large_xattrs.slow', 'keeps its deleted files'],
     edits: [['catalogue/journal.js', 'covered.length < lines.length', 'false']] },
   { name: 'a target gets whole containers',
     test: ['safety', 'only its own members'],
