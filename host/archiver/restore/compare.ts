@@ -12,7 +12,7 @@ import type { Pipeline } from '../../env/pipeline.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { hasData } from '../catalogue/records.js';
 import { isZero } from '../format/tasks.js';
-import { clip, uncovered } from '../stage/stage_plan.js';
+import { clip, zeroRanges } from '../stage/stage_plan.js';
 import { hashFor, runsOf } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import {
@@ -106,7 +106,7 @@ export class ExistingFile implements AsyncDisposable {
         : await this.isRecorded(record, holdings) && await this.onlinePiecesMatch(segment, archive);
       if (!isSame) return false;
     }
-    return await this.isZeroOutside(pipeline, record?.segments ?? []) &&
+    return await this.isZeroOutside(pipeline, record) &&
       (more === null || (await file.stat()).dataVersion === more.dataVersion);
   }
 
@@ -136,9 +136,9 @@ export class ExistingFile implements AsyncDisposable {
     return true;
   }
 
-  private async isZeroOutside(pipeline: Pipeline, segments: readonly Segment[]): Promise<boolean> {
+  private async isZeroOutside(pipeline: Pipeline, record: FileRecord | null): Promise<boolean> {
     const size = Number(this.stat.size);
-    const ranges = uncovered(segments, size);
+    const ranges = zeroRanges(record, size);
     if (ranges.length === 0) return true;
     // Other file systems show dirty pages in their extents only after writeback.
     if (this.more === null) await this.file.sync();

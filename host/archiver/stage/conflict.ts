@@ -20,7 +20,7 @@ import type { Context } from '../store/context.js';
 import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
 import type { Extent, Inode } from '../volume/volume.js';
 import type { StageService } from './stage.js';
-import { clip, uncovered } from './stage_plan.js';
+import { clip, zeroRanges } from './stage_plan.js';
 
 export const DIFFERS = 'its contents differ from its archived copy; both are kept until '
   + "'scoutfs archive resolve --keep SIDE PATH'";
@@ -43,9 +43,7 @@ Promise<boolean> {
 /** The record states that everything outside its segments is zero. */
 export async function hasDataOutside(ctx: Context, file: Inode, record: FileRecord,
   extents: readonly Extent[]): Promise<boolean> {
-  // fallocate(2) can have grown the file.
-  const grown = { offset: record.size, length: file.posix.size - record.size };
-  for (const range of [...uncovered(record.segments, record.size), grown]) {
+  for (const range of zeroRanges(record, file.posix.size)) {
     for (const { offset, length } of clip(extents, 'online', range)) {
       for await (const chunk of readRange(ctx, file, offset, length)) {
         if (!await isZero(ctx.pipeline, chunk)) return true;

@@ -141,6 +141,13 @@ export function uncovered(segments: readonly Range[], size: number): Range[] {
   });
 }
 
+/** The ranges in which a file with this record has zeros. fallocate(2) can have grown it. */
+export function zeroRanges(record: FileRecord | null, size: number): Range[] {
+  const recordedSize = record?.size ?? 0;
+  const grown = size > recordedSize ? [{ offset: recordedSize, length: size - recordedSize }] : [];
+  return [...uncovered(record?.segments ?? [], recordedSize), ...grown];
+}
+
 /** What staging allocates. A repair that has lost a file's extents makes its holes offline too. */
 export function bytesToStage({ offlineBlocks }: InodeStat, record: FileRecord | null): number {
   const coveredBytes = record?.segments.reduce((sum, s) => sum + roundUpToBlock(s.length), 0);

@@ -13,7 +13,7 @@ import { errnoError } from '../../../host/observe/errors.js';
 import { skipUnlessNightly } from '../../lib/mounted.js';
 import { DIR, FILE, SYMLINK, line } from '../catalogue/crafted.js';
 import { SimCluster } from '../sim_cluster.js';
-import { Archive, archived, file, findings, xattr } from './archive.js';
+import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
 
 /** Makes a call on every file fail. @returns a function that ends the fault */
 function inject(t: Test, method: 'write' | 'setXattr', errno: 'ENOSPC'): () => void {
@@ -160,4 +160,16 @@ t.test('a report: lost+found, a changed inode, and names that cannot be restored
     [`inode ${nameless} not_found`, 'lost+found/1 attribute', 'moved attribute']);
   t.strictSame([a.stat('found').ino, a.stat('found').mode], [found.ino, FILE]);
   t.strictSame([result.listed?.left, a.stat('changed').mode], [[changed.ino], 0o100600]);
+});
+
+t.test('a file that fallocate has grown is compared beyond its record', async (t) => {
+  const a = new Archive(t);
+  const [data] = await a.pack([a.near], 'data');
+  a.part([file(2, [[1, 'f']], 1, 8192, [recordOf(1, data)])]);
+  await a.restore('f');
+  fs.writeFileSync(join(a.dir, 'to/f'), 'data and more', { flag: 'r+' });
+
+  const { status } = await a.restore('f', { keep: true, overwrite: true });
+  t.equal(status, 0);
+  t.ok(a.files()['f'] === 'data'.padEnd(8192, '\0'), 'the later bytes are gone');
 });
