@@ -95,6 +95,11 @@ export class Snapshot {
     this.unplaced = new LineFile(o.scratch);
   }
 
+  /** Whether it has every inode that the volume had, so that an absence is evidence. */
+  get isWhole(): boolean {
+    return this.chain.complete && this.chain.gaps.length === 0 && this.invalidLines === 0;
+  }
+
   /** The caller must check `chain.gaps` and `invalidLines`. @throws as `readChain` does */
   static async load(store: PartStore, o: SnapshotOptions): Promise<Snapshot> {
     const snapshot = new Snapshot(o);

@@ -46,8 +46,8 @@ export interface Examination {
 }
 
 /** Whether an inode of the volume that the catalogue lacks was deleted, unless it is newer. */
-export function provesDeletions({ chain, invalidLines }: Snapshot, fork: Fork): boolean {
-  return chain.complete && chain.gaps.length === 0 && invalidLines === 0 && !fork.isUnscanned;
+export function provesDeletions(snapshot: Snapshot, fork: Fork): boolean {
+  return snapshot.isWhole && !fork.isUnscanned;
 }
 
 /** A dump or clone shares the state directory of its original, and a rebuilt volume does not. */
