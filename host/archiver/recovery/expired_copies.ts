@@ -13,7 +13,8 @@ import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Recovery } from '../restore/recovery.js';
 import type { Copy, Ledger, ObjectId } from '../state/ledger.js';
 import {
-  containerOfKey, countsForPolicy, isReadable, isRetained, isSameObject, isUnused, readLedger,
+  containerOfKey, countsForPolicy, isAmong, isReadable, isRetained, isSameObject, isUnused,
+  readLedger,
 } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import type { FileRecord } from '../state/record.js';
@@ -21,7 +22,7 @@ import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
 import type { Health } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
-import { failureOf } from '../targets/target.js';
+import { isMissingOn } from '../targets/target.js';
 
 /** A renamed or mirrored target has its objects under the name of another. */
 function entryOf({ copies, wants }: Ledger, object: ObjectId): Copy | undefined {
@@ -63,7 +64,7 @@ export class ExpiredCopies {
       return false;
     }
 
-    for (const copy of current.filter((each) => !known.some((o) => isSameObject(o, each)))) {
+    for (const copy of current.filter((each) => !isAmong(known, each))) {
       onVerdict(copy, await verifyCopy(ctx, id, copy));
     }
     return true;
@@ -109,9 +110,8 @@ export class ExpiredCopies {
     return isOlder(ledger.dead.since, ctx.now(), keepMs);
   }
 
-  private async isMissing({ target, key }: ObjectId): Promise<boolean> {
-    const failure = await this.ctx.targets.get(target).io.stat(key).then(() => null, failureOf);
-    return failure === 'missing';
+  private isMissing({ target, key }: ObjectId): Promise<boolean> {
+    return isMissingOn(this.ctx.targets.get(target).io, key);
   }
 
   /** Whether the copy has data of the drill's files that the current ones lack. */

@@ -23,14 +23,14 @@ import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  LEDGER_PARTS, REPAIR, countsForPolicy, decodeLedger, isReadable, isRetained, isSameObject,
-  ledgerDir, ledgerEntries, ledgerPath, ledgerXattrsIn, objectName, readLedgerOf, storedOf,
+  LEDGER_PARTS, REPAIR, countsForPolicy, decodeLedger, isAmong, isReadable, isRetained, ledgerDir,
+  ledgerEntries, ledgerPath, ledgerXattrsIn, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
 import { holds } from '../store/inspect.js';
 import type { Target } from '../targets/target.js';
-import { failureOf, unlessMissing } from '../targets/target.js';
+import { failureOf, isMissingOn, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { RowLookup, readRows, tasksAhead, withOpen } from '../volume/row_pages.js';
 import type { Created, Inode, NewFile, Volume } from '../volume/volume.js';
@@ -140,8 +140,7 @@ async function expiredCopies(own: Ledger, newest: Snapshot): Promise<Copy[]> {
   if (theirs === undefined) return [];
 
   const kept = theirs !== null && isRetained(theirs) ? theirs.copies : [];
-  return own.copies.filter((copy) =>
-    copy.old === null && !kept.some((each) => isSameObject(each, copy)));
+  return own.copies.filter((copy) => copy.old === null && !isAmong(kept, copy));
 }
 
 /**
@@ -156,8 +155,8 @@ Promise<void> {
     const ledger = decodeLedger(id, xattrs);
     for (const copy of await expiredCopies(ledger, newest)) {
       const target = store.reachable.find(({ name }) => name === copy.target);
-      const failure = await target?.stat(copy.key).then(() => null, failureOf);
-      if (failure !== 'missing' || await isNeededCopy(volume, ledger, copy)) continue;
+      const isMissing = target !== undefined && await isMissingOn(target, copy.key);
+      if (!isMissing || await isNeededCopy(volume, ledger, copy)) continue;
 
       await using file = await volume.openPath(ledgerPath(id));
       await file?.setXattr(objectName('old', copy), encodeJson({ since: nowMs(clock) }), 'create');

@@ -23,7 +23,8 @@ import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
 import {
-  containerOfKey, containerTimeMs, isReadable, ledgerPath, storedOf,
+  containerOfKey, containerTimeMs, hasAllOf, isAmong, isReadable, isSameObject, ledgerPath,
+  storedOf,
 } from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
 import { addMarks, hasPurgedMember, isPurged, outlivesPurge } from '../state/purge_marks.js';
@@ -87,12 +88,8 @@ interface Container extends Copies, Marked {
 const REACHABLE: Availability = { reach: 'reachable', reason: '' };
 const PURGED: Availability = { reach: 'purged', reason: 'it was purged' };
 const rankOf = ({ reach }: Availability): number => REACHES.indexOf(reach);
-const isSame = (a: ObjectId, b: ObjectId): boolean => a.target === b.target && a.key === b.key;
 const unnamedOf = (c: Container): Listed[] =>
-  c.listed.filter((o) => !c.copies.some((copy) => isSame(copy, o)));
-
-const hasAllOf = (copy: Copy, other: Copy): boolean => copy.gaps.every(([start, bytes]) =>
-  other.gaps.some(([from, length]) => from <= start && start + bytes <= from + length));
+  c.listed.filter((o) => !isAmong(c.copies, o));
 
 /** A copy of the same bytes in another object. `verified` makes the agent read it soon. */
 const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
@@ -245,13 +242,13 @@ export class Holdings {
     const c = await this.container(id);
     const known = [...c.copies, ...this.scannedOf(c).map(({ copy }) => copy)];
     const listed = this.infersOffsets ? c.listed : [];
-    const guesses = listed.filter((o) => !known.some((copy) => isSame(copy, o))).map((o) => ({
+    const guesses = listed.filter((o) => !isAmong(known, o)).map((o) => ({
       ...this.copyOf(c, o, { size: o.size, sha256: '', gaps: [] }), old: { since: 0 },
       gaps: known.find((copy) => copy.size === o.size)?.gaps ?? [],
     }));
     const unlisted = { since: 0, reason: 'not found on the target' };
     return { wants: c.wants, copies: [...guesses, ...known.filter((o) => this.up.has(o.target))
-      .map((copy) => c.listed.some((o) => isSame(o, copy)) ? copy : { ...copy, bad: unlisted })] };
+      .map((copy) => isAmong(c.listed, copy) ? copy : { ...copy, bad: unlisted })] };
   };
 
   /** After a failed read: a later ledger has the gaps that `copiesOf` can only guess. */
@@ -340,7 +337,7 @@ export class Holdings {
         ? { reach: 'dropped', reason: `the policy lacks target ${target}` }
         : { reach: 'down', reason: `target ${target} is unreachable` };
     }
-    const listed = c.listed.find((o) => isSame(o, copy));
+    const listed = c.listed.find((o) => isSameObject(o, copy));
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
     const locked = c.locked.get(copy);
     if (locked !== undefined) {
@@ -385,8 +382,7 @@ export class Holdings {
       if (ledger === null) continue;
       addMarks(c, ledger.purged);
       c.wants = ledger.wants;
-      c.copies = [...c.copies.filter((a) => !ledger.copies.some((b) => isSame(a, b))),
-        ...ledger.copies];
+      c.copies = [...c.copies.filter((a) => !isAmong(ledger.copies, a)), ...ledger.copies];
     }
     return c;
   }
@@ -460,7 +456,7 @@ export class Holdings {
       addMarks(c, purged);
       if (c.wants.length === 0) c.wants = wants;
       for (const copy of copies) {
-        if (!c.copies.some((known) => isSame(known, copy))) this.learn(c, copy);
+        if (!isAmong(c.copies, copy)) this.learn(c, copy);
       }
       this.learnTwins(c);
       await this.checkKeys(c);
@@ -508,7 +504,7 @@ export class Holdings {
 
   /** Most members of a bad object are intact, and an older version must not replace those. */
   private async test(c: Container, segments: readonly Segment[]): Promise<void> {
-    const copies = c.copies.filter((copy) => c.listed.some((o) => isSame(o, copy)));
+    const copies = c.copies.filter((copy) => isAmong(c.listed, copy));
     if (segments.length === 0 || copies.some((copy) => copy.cold)) return;
     const fetcher = new Fetcher(this.recovery.fetchDeps(),
       () => Promise.resolve({ wants: c.wants, copies }));

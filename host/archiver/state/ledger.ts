@@ -202,8 +202,18 @@ export function targetOfCopyName(name: string): string | null {
   return fact === 'copy' ? target : null;
 }
 
+/** Whether `copy` has every member that `other` has. */
+export function hasAllOf(copy: Copy, other: Copy): boolean {
+  return copy.gaps.every(([start, bytes]) =>
+    other.gaps.some(([from, length]) => from <= start && start + bytes <= from + length));
+}
+
 export function isSameObject(a: ObjectId, b: ObjectId): boolean {
   return a.target === b.target && a.key === b.key;
+}
+
+export function isAmong(objects: readonly ObjectId[], object: ObjectId): boolean {
+  return objects.some((each) => isSameObject(each, object));
 }
 
 export function encodeCopy(copy: CopyInfo): Buffer {

@@ -250,6 +250,11 @@ export function checkRange({ offset, length }: Range): void {
     'a range has a non-negative integer offset and length');
 }
 
+/** False also if the target cannot tell. */
+export async function isMissingOn(target: Target, key: string): Promise<boolean> {
+  return await target.stat(key).then(() => null, failureOf) === 'missing';
+}
+
 /** Collects a stream that is known to be small. @throws EFBIG above `bytesMax` */
 export async function collect(chunks: Chunks, bytesMax = Infinity): Promise<Buffer> {
   const parts: Uint8Array[] = [];

@@ -24,7 +24,7 @@ import {
 } from '../restore/later_copies.js';
 import { partTimesOf } from '../restore/later_purges.js';
 import type { Ledger } from '../state/ledger.js';
-import { PIECES, decodeLedger, isSameObject, ledgerDir, ledgerPath } from '../state/ledger.js';
+import { PIECES, decodeLedger, isAmong, ledgerDir, ledgerPath } from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
 import { addMarks, isPurged, outlivesPurge } from '../state/purge_marks.js';
 import type { FileRecord, Segment } from '../state/record.js';
@@ -63,8 +63,7 @@ function addLedger(container: Container, ledger: Ledger): void {
   container.wants = ledger.wants;
 
   // A copy that a later line lacks was probably deleted, unless that line is from another volume.
-  const earlier = container.copies
-    .filter((copy) => !ledger.copies.some((later) => isSameObject(copy, later)))
+  const earlier = container.copies.filter((copy) => !isAmong(ledger.copies, copy))
     .map((copy) => ({ ...copy, old: copy.old ?? { since: 0 } }));
   container.copies = [...ledger.copies, ...earlier];
 }

@@ -13,7 +13,7 @@ import { WeightedCache } from '../../util/weighted_cache.js';
 import type { PooledTarget, TargetPool } from '../pool/target_pool.js';
 import type { Recovery } from '../restore/recovery.js';
 import type { Copy, ObjectId } from '../state/ledger.js';
-import { isReadable, isSameObject, storedOf } from '../state/ledger.js';
+import { isAmong, isReadable, storedOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, coldText, rangeIn } from '../store/fetch.js';
@@ -60,8 +60,7 @@ function twinsOf(pool: TargetPool, copies: readonly Copy[]): Copy[] {
   for (const { name: target, spec } of pool.all) {
     for (const copy of spec.sequential === true ? [] : copies) {
       const twin = { ...copy, target, cold: false, bad: null, old: null };
-      const isKnown = copies.some((other) => isSameObject(other, twin));
-      if (!isKnown) twins.set(`${target} ${copy.key}`, twin);
+      if (!isAmong(copies, twin)) twins.set(`${target} ${copy.key}`, twin);
     }
   }
   return [...twins.values()];
@@ -94,7 +93,7 @@ export class CopyProbe {
     const twins = await this.firstReadable(pool, twinsOf(pool, holders));
     if (twins[0]?.state === 'readable') return twins;
 
-    const others = holders.filter((copy) => !online.some((each) => isSameObject(each, copy)))
+    const others = holders.filter((copy) => !isAmong(online, copy))
       .map(({ target }): Obstacle => (pool.find(target) === undefined
         ? { state: 'absent', reason: `the policy lacks target ${target}` }
         : { state: 'offline', reason: `its copy is on the sequential target ${target}` }));

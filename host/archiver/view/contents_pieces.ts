@@ -17,7 +17,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { WeightedCache } from '../../util/weighted_cache.js';
 import type { Copy } from '../state/ledger.js';
-import { isSameObject } from '../state/ledger.js';
+import { isAmong } from '../state/ledger.js';
 import type { PieceHashes } from '../state/piece_hashes.js';
 import { PieceHasher, decodePieces, needsPieces, pieceOf, piecesName }
   from '../state/piece_hashes.js';
@@ -224,8 +224,7 @@ export class PieceCache {
       const { recovery } = listing;
       const { wants, copies } =
         await DataCatalogue.of(listing).container(version, segment.container);
-      const isNamed = copies.some((other) => isSameObject(other, copy));
-      const ledger = { wants, copies: isNamed ? copies : [...copies, copy] };
+      const ledger = { wants, copies: isAmong(copies, copy) ? copies : [...copies, copy] };
 
       const prefer = this.probe.preferred(recovery, ledger, copy);
       // Only tapes have positions, and a program would be started to ask for one.

@@ -15,7 +15,7 @@ import type { Snapshot } from '../../catalogue/snapshot.js';
 import { targetsLeaving } from '../../policy/policy.js';
 import type { Recovery } from '../../restore/recovery.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
-import { isRetained, ledgerIds } from '../../state/ledger.js';
+import { isAmong, isRetained, ledgerIds } from '../../state/ledger.js';
 import { referencedContainers } from '../../state/members.js';
 import { readRecords } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
@@ -23,7 +23,7 @@ import type { Search } from '../../store/mender.js';
 import { isLost } from '../../store/mender.js';
 import type { Health } from '../../store/objects.js';
 import { confirmedCopies, probeCopy } from '../../store/objects.js';
-import { failureOf } from '../../targets/target.js';
+import { isMissingOn } from '../../targets/target.js';
 import { Evidence } from './evidence.js';
 
 export class DumpEvidence extends Evidence {
@@ -76,8 +76,7 @@ export class DumpEvidence extends Evidence {
     const later = await ledgerIn(this.newest, id);
     if (own === null || later === null) return own ?? later;
 
-    const onlyOwn = own.copies.filter(({ target, key }) =>
-      !later.copies.some((copy) => copy.target === target && copy.key === key));
+    const onlyOwn = own.copies.filter((copy) => !isAmong(later.copies, copy));
     return { ...later, copies: [...later.copies, ...onlyOwn] };
   }
 
@@ -116,8 +115,7 @@ export class DumpEvidence extends Evidence {
       if (await this.probeLeaving(ledger.id, copy) !== 'bad') return false;
 
       // A truncated object is bad too, but still has some members.
-      const { io } = this.ctx.targets.get(copy.target);
-      if (await io.stat(copy.key).then(() => null, failureOf) !== 'missing') return false;
+      if (!await isMissingOn(this.ctx.targets.get(copy.target).io, copy.key)) return false;
     }
     return true;
   }

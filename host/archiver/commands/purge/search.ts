@@ -20,8 +20,8 @@ import { holdsPurged, isWhollyPurged } from '../../reclaim/erasure.js';
 import { SpillTable, containerPrefix } from '../../spill/spill_table.js';
 import type { Copy, Ledger, ObjectId } from '../../state/ledger.js';
 import {
-  containerOfKey, containerTimeMs, decodeLedger, isReadable, isSameObject, ledgerIds, lockOn,
-  readLedger,
+  containerOfKey, containerTimeMs, decodeLedger, hasAllOf, isAmong, isReadable, isSameObject,
+  ledgerIds, lockOn, readLedger,
 } from '../../state/ledger.js';
 import { membersOf } from '../../state/members.js';
 import type { MemberRange } from '../../state/record.js';
@@ -29,7 +29,7 @@ import type { Context } from '../../store/context.js';
 import { liveAgents } from '../../store/heartbeat.js';
 import { holds } from '../../store/inspect.js';
 import { isBadObject, readRange, readUnknown } from '../../store/objects.js';
-import { collect, failureOf, unlessMissing } from '../../targets/target.js';
+import { collect, failureOf, isMissingOn, unlessMissing } from '../../targets/target.js';
 import { MINUTE_MS } from '../../tuning.js';
 import type { ListedMember, PurgeHistory } from './history.js';
 
@@ -67,12 +67,6 @@ export interface Finding {
 /** `version`: a bucket has some version of it, which may be the current one. */
 interface Stored extends ObjectId {
   kind: 'object' | 'version' | 'upload';
-}
-
-/** Whether `copy` has no member that `other` lacks. */
-function isWithin(copy: Copy, other: Copy): boolean {
-  return other.gaps.every(([at, length]) =>
-    copy.gaps.some(([start, bytes]) => start <= at && at + length <= start + bytes));
 }
 
 /** @throws what is no fault of a target or an object */
@@ -158,9 +152,8 @@ class ContainerSearch {
   /** A copy can be newer than the listing. */
   private async mayExist(copy: Copy): Promise<boolean> {
     if (!this.listed.has(copy.target)) return true;
-    return this.stored.some((object) => isSameObject(object, copy)) ||
-      await this.ctx.targets.get(copy.target).io.stat(copy.key)
-        .then(() => true, (e: unknown) => failureOf(e) !== 'missing');
+    return isAmong(this.stored, copy) ||
+      !await isMissingOn(this.ctx.targets.get(copy.target).io, copy.key);
   }
 
   private whyOutOfReach({ target }: ObjectId): string | null {
@@ -173,7 +166,7 @@ class ContainerSearch {
   /** Reads as few copies as have all members between them. */
   private async readHeaders(): Promise<void> {
     const searched: Copy[] = [];
-    const isCovered = (copy: Copy): boolean => searched.some((other) => isWithin(copy, other));
+    const isCovered = (copy: Copy): boolean => searched.some((other) => hasAllOf(other, copy));
     const rank = (copy: Copy): number => Number(copy.cold || !isReadable(copy));
 
     for (const copy of this.copies.toSorted((a, b) => rank(a) - rank(b) || b.size - a.size)) {
