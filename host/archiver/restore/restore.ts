@@ -20,7 +20,6 @@ import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
 import { storedPieces } from '../state/piece_hashes.js';
 import type { Context } from '../store/context.js';
-import { DEFAULT_TUNING } from '../tuning.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { realFileSystem, unless } from './directory.js';
@@ -314,7 +313,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const holdings =
     new Holdings(recovery, [...purges, (id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   const volume = o.mount?.volume;
-  const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
+  const { tuning } = recovery;
   const pairs = new RestoredPairs(recovery, snapshot.chain.head.timeMs);
   await syncTree(recovery, {
     top, volume, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,

@@ -20,7 +20,6 @@ import { Fetcher, coldText, rangeIn } from '../store/fetch.js';
 import { checkKeyFor } from '../store/objects.js';
 import type { ObjectStat } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
-import { DEFAULT_TUNING } from '../tuning.js';
 
 const STAT_LIFE_MS = 2000;
 const STATS_MAX = 10_000;
@@ -46,7 +45,7 @@ export type Verdict = Present | Obstacle;
 /** A fetcher for one container. It is cheap, and must not outlast the hold on the listing. */
 export function onlineFetcher(recovery: Recovery, copies: Copies): Fetcher {
   const deps = recovery.fetchDeps();
-  const { smallBytes } = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
+  const { smallBytes } = recovery.tuning;
   return new Fetcher({
     ...deps, tuning: { ...deps.tuning, smallBytes }, isOnlineOnly: true,
     // A target that has failed is tried last, but a file without another copy still needs it.

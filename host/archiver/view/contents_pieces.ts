@@ -24,7 +24,6 @@ import { PieceHasher, decodePieces, needsPieces, pieceOf, piecesName }
 import type { Segment } from '../state/record.js';
 import type { Unfetched, Wanted } from '../store/fetch.js';
 import type { Tuning } from '../tuning.js';
-import { DEFAULT_TUNING } from '../tuning.js';
 import type { Version } from './contents_catalogue.js';
 import { DataCatalogue } from './contents_catalogue.js';
 import type { CopyProbe } from './contents_copies.js';
@@ -96,7 +95,7 @@ export class PieceCache {
   }
 
   get tuning(): Tuning {
-    return { ...DEFAULT_TUNING, ...this.history.recovery.effects.tuning };
+    return this.history.recovery.tuning;
   }
 
   /** The pieces around an offset in the file. */
