@@ -23,7 +23,7 @@ const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index',
 const ARCHIVER = ['spill', 'volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue',
   'codec', 'pool', 'store', 'stage', 'restore', 'view', 'quota', 'copy', 'keeper', 'reclaim',
   'agent', 'commands', 'recovery'];
-const ARCHIVER_TOP = ['passes', 'stats', 'stop', 'tuning'];
+const ARCHIVER_TOP = ['expected_errors', 'passes', 'stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 
 /** A mount refuses an outdated super block on the same evidence as `check` and `repair`. */

@@ -2,6 +2,7 @@
  * Whether anything maintains the quota totals, for `scoutfs quota`, `archive policy` and `doctor`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { nullIfCode } from '../expected_errors.js';
 import type { Policy } from '../policy/policy.js';
 import { earliest, readCursor, shareOf } from '../state/cursor.js';
 import { limitOf } from '../state/quota_accounts.js';
@@ -31,10 +32,7 @@ export async function unmaintainedLimits(volume: Volume, policy: Policy): Promis
 }
 
 export async function accountingState(effects: Effects): Promise<Accounting> {
-  await using ctx = await Context.open(effects).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
-    return null;
-  });
+  await using ctx = await Context.open(effects).catch(nullIfCode(NOT_INITIALIZED));
   if (ctx === null) return 'no_policy';
   if (ctx.policy.quotas !== true) return 'off';
   const agents = await liveAgents(ctx);

@@ -5,13 +5,14 @@
  *
  * Invariant: a target leaves the volume's policy only with the permit of a loss survey.
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { errnoError } from '../../observe/errors.js';
 import { currentRecords } from '../catalogue/owner_record.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import { lossesOfRestoredPolicy, permitAdoption } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storeAdoptedPolicy } from '../commands/setup.js';
+import { nullIfCode } from '../expected_errors.js';
 import { changeLine, policyChanges } from '../policy/changes.js';
 import { targetsLeaving, targetsOnlyIn } from '../policy/policy.js';
 import { digestOf, knownRevision, newestStamp, stampOf } from '../policy/revision.js';
@@ -124,10 +125,7 @@ Promise<PolicyChoice> {
 /** Stores the given policy if the volume has none, or an outdated one. */
 export async function applyGivenPolicy(effects: Effects, given: GivenPolicy, options: Options):
 Promise<PolicyChoice> {
-  await using ctx = await Context.open(effects).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
-    return null;
-  });
+  await using ctx = await Context.open(effects).catch(nullIfCode(NOT_INITIALIZED));
   if (ctx === null) {
     await given.checkHost();
     given.installKeys();

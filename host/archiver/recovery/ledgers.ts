@@ -21,6 +21,7 @@ import {
 import type { InodeLine } from '../catalogue/line.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { nullIfCode } from '../expected_errors.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
   LEDGER_PARTS, REPAIR, countsForPolicy, decodeLedger, isAmong, isReadable, isRetained, ledgerDir,
@@ -99,14 +100,11 @@ Promise<number> {
   let [done, added] = [0, 0];
   const importer = new LedgerImporter(d);
   const ahead = tasksAhead({ volume: d.volume, tuning: DEFAULT_TUNING });
-  const imports = mapAhead(lines, ahead, ([id, line]) =>
-    importer.import(id, line).catch((e: unknown) => {
-      if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
-      d.log.warn(asScoutfsError(e).message);
-      return false;
-    }));
+  const skipMalformed = nullIfCode('ARCHIVE_MALFORMED', (message) => { d.log.warn(message); });
+  const imports =
+    mapAhead(lines, ahead, ([id, line]) => importer.import(id, line).catch(skipMalformed));
   for await (const isNew of imports) {
-    if (isNew) added++;
+    if (isNew === true) added++;
     progress?.(++done);
   }
   return added;

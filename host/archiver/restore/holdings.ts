@@ -18,6 +18,7 @@ import { Gate, groupBy } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import { componentsOf } from '../catalogue/ledger_lines.js';
+import { nullIfCode } from '../expected_errors.js';
 import type { Rows } from '../spill/rows.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
@@ -374,11 +375,7 @@ export class Holdings {
   private async ledgerOf(id: bigint): Promise<Copies & Marked> {
     const c: Copies & Marked = { wants: [], copies: [] };
     for (const source of this.sources) {
-      const ledger = await source(id).catch((e: unknown) => {
-        if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
-        this.recovery.warn(asScoutfsError(e).message);
-        return null;
-      });
+      const ledger = await source(id).catch(nullIfCode('ARCHIVE_MALFORMED', this.recovery.warn));
       if (ledger === null) continue;
       addMarks(c, ledger.purged);
       c.wants = ledger.wants;

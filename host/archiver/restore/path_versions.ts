@@ -13,7 +13,7 @@
 import { createHash } from 'node:crypto';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { asScoutfsError, publicError } from '../../observe/errors.js';
+import { publicError } from '../../observe/errors.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
@@ -25,6 +25,7 @@ import type { ListedPart } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { History } from '../catalogue/history.js';
+import { nullIfCode } from '../expected_errors.js';
 import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
 import { LaterCopies } from './later_copies.js';
@@ -154,13 +155,9 @@ class Lister {
 
   private async headAt(atMs: number): Promise<ListedPart | undefined> {
     const { store, warn, effects: { clock } } = this.recovery;
-    try {
-      const { head, gaps } = await selectHead(store, { atMs, nowMs: nowMs(clock), warn });
-      return gaps.length === 0 ? head : undefined;
-    } catch (e) {
-      if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
-      return undefined;
-    }
+    const chain = await selectHead(store, { atMs, nowMs: nowMs(clock), warn })
+      .catch(nullIfCode('NO_CATALOGUE'));
+    return chain?.gaps.length === 0 ? chain.head : undefined;
   }
 
   /** Null if `restore` would refuse it. */
@@ -174,10 +171,9 @@ class Lister {
 
 /** Warns of the gaps in the newest chain, whose parts never expire. @returns whether it has any */
 async function checkNewestChain({ store, warn }: Recovery): Promise<boolean> {
-  const { gaps } = await readChain(store, { warn }, () => Promise.resolve()).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
-    return { gaps: [] };
-  });
+  const chain = await readChain(store, { warn }, () => Promise.resolve())
+    .catch(nullIfCode('NO_CATALOGUE'));
+  const gaps = chain?.gaps ?? [];
   if (gaps.length === 0) return false;
   warn(store.refusalOf(gaps) ??
     `catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is missing or corrupt on all `

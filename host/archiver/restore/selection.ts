@@ -25,6 +25,7 @@ import { ROOT_INO } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
+import { nullIfCode } from '../expected_errors.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { encodeNames } from './item_text.js';
@@ -99,10 +100,7 @@ const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.a
 const atOption = ({ timeMs }: ListedPart): string => `--at @${(timeMs / 1000).toFixed(3)}`;
 
 /** For `.catch`: null if the parts of a snapshot have expired or are missing. */
-function nullIfGap(e: unknown): null {
-  if (asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
-  return null;
-}
+const nullIfGap = nullIfCode('CATALOGUE_GAP');
 
 interface FoundState extends LastState {
   /** A later directory at the path, which was skipped as an unfinished restore. */

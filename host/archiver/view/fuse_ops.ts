@@ -18,6 +18,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { ERRNO, asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import { nullIfCode } from '../expected_errors.js';
 import type { Protection } from '../restore/user/rights.js';
 import { ACCESS_ACL, WINDOWS_ACL, archivedProtection } from '../restore/user/rights.js';
 import { AccessLog } from './access_log.js';
@@ -185,10 +186,7 @@ export class ViewOps {
     if (atMs !== undefined) await this.source.requireUpTo(atMs);
 
     return await this.source.history.attempt(async (listing) => {
-      const part = await listing.select(atMs).catch((e: unknown) => {
-        if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
-        return null;
-      });
+      const part = await listing.select(atMs).catch(nullIfCode('NO_CATALOGUE'));
       if (part === null) return 'ENOENT';
       return await this.entry(await nodeOf(listing, symlinkIdOf(listing, part)), r);
     });

@@ -1,0 +1,14 @@
+/**
+ * For errors that are an ordinary result to their caller.
+ */
+import { asScoutfsError } from '../observe/errors.js';
+
+/** For `.catch`: null for an error with this `code`; rethrows every other error. */
+export function nullIfCode(code: string, warn?: (message: string) => void): (e: unknown) => null {
+  return (e) => {
+    const error = asScoutfsError(e);
+    if (error.code !== code) throw e;
+    warn?.(error.message);
+    return null;
+  };
+}
