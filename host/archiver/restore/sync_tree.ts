@@ -57,8 +57,8 @@ export interface SyncOptions extends TreeRules {
   topInode?: InodeLine;
   /** Those of the volume, with `isInPlace`. */
   submounts?: Submounts | undefined;
-  /** Called twice, for the same steps. */
-  steps(): Steps | Iterable<Step>;
+  /** Called twice, for the same steps. @param isPlanned this is the second time */
+  steps(isPlanned: boolean): Steps | Iterable<Step>;
   /** The number of names, for the progress bar. */
   total?: number;
   holdings: Holdings;
@@ -169,7 +169,7 @@ class TreeSync {
 
   private async *entries(): AsyncGenerator<Batch['entries'][number]> {
     if (!this.readsData) {
-      for await (const step of this.o.steps()) {
+      for await (const step of this.o.steps(true)) {
         yield { step, leaf: step.kind === 'leaf' ? await this.versions.leafOf(step.item) : null };
       }
       return;
@@ -188,7 +188,7 @@ class TreeSync {
       enter: (parent, { name }) => parent.openDirectory(name).catch(() => null),
       leave: (directory) => directory.file.close(),
     });
-    for await (const step of this.o.steps()) {
+    for await (const step of this.o.steps(true)) {
       await existing.follow(step);
       const leaf = step.kind === 'leaf' ? await this.versions.leafOf(step.item) : null;
       const small = leaf === null ? [] : await this.ahead(existing.current, leaf, step.item.place);
@@ -295,16 +295,11 @@ class TreeSync {
 /** Leaves out what a user may not read or replace. */
 function forUser(access: UserAccess, o: SyncOptions): SyncOptions {
   const owners = new OwnerRules(access);
-  let isPlanned = false;
   return {
     ...o, userUid: access.user.uid,
-    steps: () => access.filter(o.steps(), ({ place }) => {
+    steps: (isPlanned) => access.filter(o.steps(isPlanned), ({ place }) => {
       if (isPlanned) o.report.problem(place, 'denied', 'you may not read it');
     }),
-    async onPlanned() {
-      isPlanned = true;
-      await o.onPlanned?.();
-    },
     mayReplace: (old) => owners.mayReplace(old),
     ...o.isInPlace === true && { whyNotInPlace: (...args) => owners.whyNotInPlace(...args) },
   };
@@ -312,11 +307,10 @@ function forUser(access: UserAccess, o: SyncOptions): SyncOptions {
 
 /** Leaves out the mount points and what they cover, and reports the files among that. */
 function withoutSubmounts(submounts: Submounts, o: SyncOptions): SyncOptions {
-  let isPlanned = false;
   return {
     ...o,
-    async *steps() {
-      for await (const step of o.steps()) {
+    async *steps(isPlanned) {
+      for await (const step of o.steps(isPlanned)) {
         const { path, place } = step.item;
         if (!submounts.covers(splitPath(Buffer.from(path ?? '', 'latin1')))) {
           yield step;
@@ -325,10 +319,6 @@ function withoutSubmounts(submounts: Submounts, o: SyncOptions): SyncOptions {
             'another file system is mounted over it; unmount that, or use --to');
         }
       }
-    },
-    async onPlanned() {
-      isPlanned = true;
-      await o.onPlanned?.();
     },
   };
 }
@@ -342,7 +332,7 @@ export async function syncTree(recovery: Recovery, options: SyncOptions): Promis
   await using versions =
     new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');
   versions.keepsConflicts = isRecovery(o) && data !== 'online';
-  const totalBytes = await versions.plan(o.steps(), o.total);
+  const totalBytes = await versions.plan(o.steps(false), o.total);
   const progress = new SyncProgress(recovery.progress, o.report, o.total, totalBytes);
   await o.onPlanned?.();
   const { dev, ino } = await top.file.inode();
