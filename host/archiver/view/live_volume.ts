@@ -15,13 +15,13 @@ import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.j
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { numberOfId, timelineOf } from '../catalogue/part.js';
 import type { CatalogueState, PartEntry } from '../catalogue/state.js';
-import { StateFiles } from '../catalogue/state.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Policy } from '../policy/policy.js';
 import { usersOf } from '../policy/users.js';
 import { unless } from '../restore/directory.js';
 import { CLOSED_DIRECTORY } from '../restore/user/current_permissions.js';
 import type { KnownParts } from '../restore/user/known_parts.js';
+import { readChainState, readPartEntry } from '../restore/user/known_parts.js';
 import type { Protection } from '../restore/user/rights.js';
 import { ACCESS_ACL, WINDOWS_ACL } from '../restore/user/rights.js';
 import type { ArchiveId } from '../state/state.js';
@@ -133,16 +133,6 @@ async function lookUp(opened: OpenVolume, dir: number, path: Path): Promise<numb
     ino = file?.ino ?? null;
   }
   return ino === null ? null : Number(ino);
-}
-
-async function readChainState(volume: Volume): Promise<CatalogueState | null> {
-  await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  return files && await unless(files.read(), 'EUCLEAN');
-}
-
-async function readPartEntry(volume: Volume, number: number): Promise<PartEntry | null> {
-  await using files = await StateFiles.open(volume);
-  return await unless(files.part(number), 'EUCLEAN');
 }
 
 export class LiveVolume implements AsyncDisposable {

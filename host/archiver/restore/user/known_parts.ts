@@ -6,7 +6,7 @@
  * part that is written or expires meanwhile does not look lost.
  */
 import { numberOfId } from '../../catalogue/part.js';
-import type { PartEntry } from '../../catalogue/state.js';
+import type { CatalogueState, PartEntry } from '../../catalogue/state.js';
 import { StateFiles } from '../../catalogue/state.js';
 import type { Volume } from '../../volume/volume.js';
 import { unless } from '../directory.js';
@@ -23,17 +23,23 @@ export interface KnownParts {
 export const NO_KNOWN_PARTS: KnownParts =
   { written: null, floor: 1, last: 0, entry: () => Promise.resolve(null) };
 
-export async function readKnownParts(volume: Volume): Promise<KnownParts> {
+export async function readChainState(volume: Volume): Promise<CatalogueState | null> {
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  const state = files && await unless(files.read(), 'EUCLEAN');
+  return files && await unless(files.read(), 'EUCLEAN');
+}
+
+export async function readPartEntry(volume: Volume, number: number): Promise<PartEntry | null> {
+  await using files = await StateFiles.open(volume);
+  return await unless(files.part(number), 'EUCLEAN');
+}
+
+export async function readKnownParts(volume: Volume): Promise<KnownParts> {
+  const state = await readChainState(volume);
   if (state === null) return NO_KNOWN_PARTS;
 
   const written = state.head === null ? null : numberOfId(state.head);
   return {
     written, floor: state.floor, last: written ?? state.next - 1,
-    async entry(number) {
-      await using current = await StateFiles.open(volume);
-      return await unless(current.part(number), 'EUCLEAN');
-    },
+    entry: (number) => readPartEntry(volume, number),
   };
 }
