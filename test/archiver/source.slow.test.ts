@@ -2,12 +2,14 @@
  * `archive verify --source` with a real source tree and a simulated volume. A comparison passes
  * only if the targets can return every file of the source, and it stages and downloads nothing.
  */
-import * as fs from 'node:fs';
+import fs from 'node:fs';
+import { syncBuiltinESMExports } from 'node:module';
 import { dirname, join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
 import { SourceComparison } from '../../host/archiver/commands/source/compare.js';
+import { writeCatalogue } from '../../host/archiver/commands/source/evidence.js';
 import { StateFiles } from '../../host/archiver/catalogue/state.js';
 import { InoSet } from '../../host/archiver/catalogue/ino_set.js';
 import { Directory } from '../../host/archiver/restore/directory.js';
@@ -36,7 +38,7 @@ class Site {
   same: string[] = [];
   readBytes = 0;
 
-  private constructor(readonly s: Scene, readonly source: string) {}
+  constructor(readonly s: Scene, readonly source: string) {}
 
   static async start(t: Test, policy = TWO + ON_DEMAND, scene?: Scene): Promise<Site> {
     const { dir, remove } = tempDir('source');
@@ -124,6 +126,23 @@ class Site {
 }
 
 const openDescriptors = (): number => fs.readdirSync('/proc/self/fd').length;
+
+/** Runs `hook` before each such call for the source, which a simulation makes in this thread. */
+function beforeCall(t: Test, name: 'openSync' | 'readSync', hook: (...args: unknown[]) => void): void {
+  const original = fs[name] as (...args: unknown[]) => number;
+  const install = (call: typeof original): void => {
+    Object.assign(fs, { [name]: call });
+    syncBuiltinESMExports();
+  };
+  install((...args) => {
+    if (String(args[0]).startsWith('/proc/self/fd/') || name === 'readSync') hook(...args);
+    return original(...args);
+  });
+  t.teardown(() => { install(original); });
+}
+
+const isOpenAs = (fd: unknown, path: string): boolean =>
+  fs.fstatSync(fd as number).ino === fs.statSync(path, { throwIfNoEntry: false })?.ino;
 
 const SECRET = `targets: {near: {folder: /n, compress: gzip, identity: /id, encrypt: [${
   KEYS.map(({ recipient }) => recipient).join(', ')}]}}\n`;
@@ -299,12 +318,11 @@ void t.test('an empty file that gets data during the comparison has changed', as
 });
 
 void t.test('a source that changes while it is read has changed', async (t) => {
-  const site = await Site.archived(t, `${ONE.replace('[{', '[{match: a, copies: []}, {')}${ON_DEMAND}`);
+  const site = await Site.archived(t);
   const volume = site.s.mount.volume();
-  // The online bytes of `a` are read between the two calls of fstat for its source.
-  volume.onStep = (op) => {
-    if (op === 'read' && site.isWalking) fs.chmodSync(site.path('a'), 0o600);
-  };
+  beforeCall(t, 'readSync', (fd) => {
+    if (isOpenAs(fd, site.path('a'))) fs.chmodSync(site.path('a'), 0o600);
+  });
   t.strictSame(await site.compare(volume),
     ['changed a: it changed in the source during the comparison']);
 
@@ -322,26 +340,79 @@ void t.test('an error on either side affects only its entry', async (t) => {
   t.strictSame(await site.compare(failing(site.s, 'a', 'stat', 'EIO', () => site.isWalking)),
     ['unreadable a: injected EIO']);
 
-  site.patchSource = (top) => {
-    const openEntry = top.openEntry.bind(top);
-    top.openEntry = (name) =>
-      (String(name) === 'a' ? Promise.reject(errnoError('EACCES')) : openEntry(name));
-  };
+  beforeCall(t, 'openSync', (path) => {
+    if (String(path).endsWith('/a')) throw errnoError('EACCES');
+  });
   t.strictSame(await site.compare(), ['unreadable a: cannot read the source: Permission denied']);
   t.ok(site.same.includes('b'));
 });
 
 void t.test('a source file that is truncated or deleted meanwhile has changed', async (t) => {
-  const site = await Site.archived(t, `${ONE.replace('[{', '[{match: a, copies: []}, {')}${ON_DEMAND}`);
+  const site = await Site.archived(t);
   const expected = ['changed a: it changed in the source during the comparison'];
-  const volume = site.s.mount.volume();
-  volume.onStep = (op) => {
-    if (op === 'read' && site.isWalking) fs.truncateSync(site.path('a'), 1);
-  };
-  t.strictSame(await site.compare(volume), expected);
+  beforeCall(t, 'readSync', (fd) => {
+    if (isOpenAs(fd, site.path('a'))) fs.truncateSync(site.path('a'), 1);
+  });
+  t.strictSame(await site.compare(), expected);
 
   t.strictSame(await site.compare(site.interrupted('a', () => { fs.rmSync(site.path('a')); })),
     expected);
+});
+
+void t.test('all segments must match in one version of the source', async (t) => {
+  const site = await Site.start(t);
+  await site.write('dir/large', LARGE);
+  await site.s.once();
+
+  // The first segment is wrong from the time when the second one is opened.
+  let opens = 0;
+  beforeCall(t, 'openSync', (path) => {
+    if (String(path).endsWith('/large') && ++opens === 2) site.writeSource('dir/large', '!');
+  });
+  t.strictSame(await site.compare(),
+    ['changed dir/large: it changed in the source during the comparison']);
+});
+
+void t.test('a source file with more bytes than its size does not pass', async (t) => {
+  const site = await Site.start(t);
+  site.s.mount.create('ostype');
+  await site.s.once();
+  // The files of procfs have a size of 0.
+  const lines = await new Site(site.s, '/proc/sys/kernel').compare();
+  t.strictSame(lines.filter((line) => line.includes(' ostype')),
+    ['unreadable ostype: the source has more or fewer bytes than its size']);
+});
+
+void t.test('a large file is read once for all its hard links', async (t) => {
+  const site = await Site.start(t);
+  await site.write('large', LARGE);
+  for (const name of ['one', 'two', 'three']) {
+    site.s.mount.link('large', name);
+    fs.linkSync(site.path('large'), site.path(name));
+  }
+  await site.s.once();
+  t.strictSame(await site.compare(), []);
+  t.equal(site.readBytes, LARGE.length);
+
+  site.writeSource('large', '!');
+  t.strictSame(await site.compare(), ['differs large', 'differs one', 'differs three', 'differs two']);
+  site.writeSource('large', LARGE);
+
+  for (const name of ['one', 'two']) {
+    fs.rmSync(site.path(name));
+    site.writeSource(name, LARGE);
+    site.writeSource(name, '!');
+  }
+  t.strictSame(await site.compare(), ['differs one', 'differs two'], 'linked only in the volume');
+});
+
+void t.test('a lost catalogue that can be written again is not reported as out of date', async (t) => {
+  const site = await Site.archived(t);
+  for (const { objects } of [site.s.near, site.s.far]) {
+    for (const key of objects.keys()) if (key.startsWith('n/')) objects.delete(key);
+  }
+  t.equal(await site.s.with((ctx) => writeCatalogue(ctx)), null);
+  t.strictSame(await site.compare(), []);
 });
 
 void t.test('the catalogue gets what it lacks', async (t) => {

@@ -40,7 +40,7 @@ export async function isDirectory(path: string): Promise<boolean> {
   return (await unless(stat(encodePath(path)), 'ENOENT', 'ENOTDIR'))?.isDirectory() ?? false;
 }
 
-export class RealFile extends ArchiveFile implements TreeFile {
+class RealFile extends ArchiveFile implements TreeFile {
   /** The directory in which it was opened with the mode `path`. */
   parent?: RealFile;
 

@@ -12,6 +12,7 @@ import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { paceOutput } from '../crash.js';
 import { bytesJson } from '../mounted.js';
+import { toolProgress } from '../progress.js';
 import { FileArguments } from './files.js';
 import { amountText, withArchive, withProgress } from './session.js';
 
@@ -57,7 +58,7 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
 
     const problem = await withProgress(io,
       (progress) => { progress.count('bytes of the source read', comparison.readBytes); },
-      () => comparison.run(source, paceOutput)).catch((e: unknown) => {
+      () => comparison.run(source, paceOutput), toolProgress(io)).catch((e: unknown) => {
       throw ctx.stop.stopped ? errnoError('EINTR', 'the policy has changed; start again') : e;
     });
 

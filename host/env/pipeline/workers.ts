@@ -123,6 +123,11 @@ export class Workers {
   /** @param program calls `serveTasks` */
   constructor(private readonly program: URL, readonly limits: WorkerLimits) {}
 
+  /** Other threads with the same program, for tasks that block. */
+  separate(limits: WorkerLimits): Workers {
+    return Object.assign(new Workers(this.program, limits), { warn: this.warn });
+  }
+
   /** The least busy thread. @returns null if the event loop should handle so many bytes itself */
   threadFor(bytes: number): WorkerThread | null {
     const { threadsMax, jobBytesMin, startBytes } = this.limits;

@@ -5,6 +5,7 @@
 import { execFile } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { promisify } from 'node:util';
 import t from 'tap';
 import { parseExamples } from '../../lib/doc_examples.js';
 import type { Result } from '../../lib/mounted.js';
@@ -86,6 +87,15 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     t.strictSame([...new Set(ops)], ['HeadObject']);
     t.hasStrict(tape.counters(), { loads: 0 });
     t.ok(rig.isOffline('old/film'));
+  });
+
+  await t.test('a log gets progress lines', async (t) => {
+    const fastClock = rig.path('fast_clock.cjs');
+    fs.writeFileSync(fastClock,
+      'const now = performance.now.bind(performance); performance.now = () => now() * 1000;');
+    const run = promisify(execFile)(process.execPath,
+      ['-r', fastClock, rig.program, 'archive', 'verify', '--source', source, dir], { env: rig.env });
+    t.match((await run).stderr, /^[\d.]+ \w*B of the source read/m);
   });
 
   await t.test('differences are listed', async (t) => {

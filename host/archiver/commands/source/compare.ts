@@ -10,29 +10,37 @@
  *   - it follows no symlink below the source, and opens only regular files and directories
  *   - memory and descriptors are bounded by a few pages of the walk and one batch of entries
  */
-import { constants } from '../../../env/os/tree_calls.js';
+import type { Difference, Expected, Finding } from '../../../env/os/entry_comparison.js';
 import { errnoError } from '../../../observe/errors.js';
-import { forEachLimit, inBatches, mapAhead } from '../../../util/async.js';
-import type { Directory, RealFile } from '../../restore/directory.js';
-import { unless } from '../../restore/directory.js';
-import type { TreeStat } from '../../restore/tree.js';
+import { mapAhead } from '../../../util/async.js';
+import type { Directory } from '../../restore/directory.js';
 import type { Context } from '../../store/context.js';
 import { missingDrives } from '../../store/drives.js';
 import type { FileView } from '../../store/inspect.js';
-import { isDevice } from '../../volume/file_type.js';
-import { SourceContents } from './contents.js';
+import { VIEW_PARTS, inspectRow } from '../../store/inspect.js';
+import { RowLookup } from '../../volume/row_pages.js';
+import { SOURCE_THREADS, SourceContents, coverFile } from './contents.js';
 import { checkEvidence, whyUnarchived, writeCatalogue } from './evidence.js';
-import type { Counterpart } from './inodes.js';
-import { readInodes } from './inodes.js';
 import type { Result, SourceEntry } from './outcome.js';
 import {
-  CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, changed, sourceError, unarchived, unreadable,
+  CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, SAME, changed, sourceError, sourceInVolume, unarchived,
+  unreadable,
 } from './outcome.js';
 import type { Pair, Step } from './walk.js';
 import { SourceWalk } from './walk.js';
 
-/** The walk and the next pages continue while a page waits for a large file. */
-const PAGES_AHEAD = 3;
+const PARTS = { ...VIEW_PARTS, filesOnly: false, target: true };
+
+const RESULTS: Record<Exclude<Difference, 'inVolume'>, Result> = {
+  unstable: CHANGED_IN_SOURCE,
+  type: OTHER_TYPE,
+  target: changed('it has another link target'),
+  rdev: changed('it has another device number'),
+  size: changed('it has another size'),
+  bytes: { outcome: 'differs' },
+  bytesAndMtime: changed('it has other contents and another mtime'),
+  wrongSize: { outcome: 'unreadable', reason: 'the source has more or fewer bytes than its size' },
+};
 
 export class SourceComparison {
   private readonly contents: SourceContents;
@@ -61,24 +69,27 @@ export class SourceComparison {
     await this.checkTargets();
 
     await using walk = this.walk;
-    const pages = inBatches(walk.directory(source, this.dir.ino), ctx.tuning.callInodes);
-    let [equal, weight] = [[] as SourceEntry[], 0];
-    for await (const page of mapAhead(pages, PAGES_AHEAD, (steps) => this.comparePage(steps))) {
-      for (const { finished, ...entry } of page) {
-        if (finished !== undefined) await walk.finish(finished);
+    const pages = mapAhead(walk.pages(source, this.dir.ino), SOURCE_THREADS,
+      (steps) => this.comparePage(steps));
+    let equal: SourceEntry[] = [];
+    let segments = 0;
+    for await (const page of pages) {
+      for (const entry of page) {
+        if (entry.finished !== undefined) await walk.finish(entry.finished);
         if (entry.outcome !== 'same') {
           this.report(entry);
           continue;
         }
 
         equal.push(entry);
-        weight += Math.max(1, entry.file?.record?.segments.length ?? 0);
+        segments += Math.max(1, entry.file?.record?.segments.length ?? 0);
       }
       await pace?.();
-      if (weight < ctx.tuning.batchFiles) continue;
+      if (segments < ctx.tuning.batchFiles) continue;
 
       await checkEvidence(ctx, equal, this.report);
-      [equal, weight] = [[], 0];
+      equal = [];
+      segments = 0;
     }
 
     await checkEvidence(ctx, equal, this.report);
@@ -95,70 +106,59 @@ export class SourceComparison {
 
     await ctx.checkOwner();
     const problem = await writeCatalogue(ctx);
-    if (problem !== null) ctx.log.warn(problem);
+    if (problem === null) return;
+    ctx.log.warn(`the comparison continues, but fails unless this is fixed: ${problem}`);
   }
 
   private async comparePage(steps: readonly Step[]): Promise<Exclude<Step, Pair>[]> {
-    const pairs = steps.filter((step) => 'parent' in step);
-    const read = await readInodes(this.ctx, pairs.map(({ ino }) => ino));
+    const rows = new RowLookup(this.ctx, PARTS);
+    const compare = this.contents.startPage();
 
-    const results = new Map<Step, Result>();
-    await forEachLimit(pairs, this.ctx.tuning.fileParallel, async (pair) => {
-      results.set(pair,
-        await read(pair.ino).then((own) => this.compareEntry(pair, own)).catch(unreadable));
+    const entries = steps.map(async (step) => {
+      if (!('parent' in step)) return step;
+      const result = await this.compareEntry(step, rows, compare).catch(unreadable);
+      return { path: step.path, ino: step.ino, ...result };
     });
-    return steps.map((step) => ('parent' in step
-      ? { path: step.path, ino: step.ino, ...results.get(step) as Result } : step));
+    // An error closes the directories, so no job may still use their descriptors.
+    await Promise.allSettled(entries);
+    return Promise.all(entries);
   }
 
-  private async compareEntry({ path, ino, parent, name }: Pair, own: Counterpart | null):
-  Promise<Result> {
-    if (own === null) return MISSING;
-    const { posix, target, view } = own;
+  private async compareEntry({ path, ino, parent, name }: Pair, rows: RowLookup,
+    compare: (expected: Expected, nlink: number) => Promise<Finding>): Promise<Result> {
+    const row = await rows.get(ino);
+    if (row === null) return MISSING;
 
-    await using entry = await unless(parent.openEntry(name), 'ENOENT').catch(sourceError);
-    if (entry === null) return CHANGED_IN_SOURCE;
+    const { mode, rdev, mtimeNs, ctimeNs, nlink } = row.posix;
+    const view = inspectRow(this.ctx, row);
+    const { size } = view?.stat ?? row.posix;
+    const [ifEqual, ranges] =
+      row.posix.type === 'file' ? await this.planFile(view, size) : [SAME, null];
 
-    const stat = await entry.inode().catch(sourceError);
-    this.walk.checkIsOutside(path, stat, ino, posix);
-    if (((Number(stat.mode) ^ posix.mode) & constants.S_IFMT) !== 0) return OTHER_TYPE;
+    const target = row.target?.toString('latin1') ?? null;
+    const finding = await compare({ dirFd: parent.file.fd, name, dev: this.dir.dev, ino, ctimeNs,
+      mode, rdev, target, size, mtimeNs, ranges }, nlink);
 
-    switch (posix.type) {
-      case 'file':
-        return view === null ? MISSING : await this.compareFile(entry, stat, view);
-      case 'symlink':
-        return target?.equals(await entry.readLink().catch(sourceError)) === true
-          ? { outcome: 'same' } : changed('it has another link target');
-      case 'other':
-        return isDevice(posix) && stat.rdev !== posix.rdev
-          ? changed('it has another device number') : { outcome: 'same' };
-      // The walk has not entered it, because it was listed with another type.
-      case 'directory':
-        return CHANGED_IN_SOURCE;
+    if ('version' in finding) return ifEqual;
+    if ('errno' in finding) sourceError(errnoError(finding.errno));
+    if (finding.difference === 'inVolume') throw sourceInVolume(path);
+    return RESULTS[finding.difference];
+  }
+
+  /** @returns the result if the source is equal, and what to compare of its data */
+  private async planFile(view: FileView | null, size: number):
+  Promise<[Result, Expected['ranges']]> {
+    if (view === null) return [MISSING, null];
+    if (size === 0) return [{ outcome: 'same', file: { size, record: null } }, []];
+
+    const { ino, record, placement, stat } = view;
+    if (placement.copies.length === 0 && stat.offlineBlocks === 0) {
+      const checksums = await this.contents.onlineChecksums(ino, size);
+      return [{ outcome: 'exempt' }, coverFile(size, checksums)];
     }
-  }
 
-  private async compareFile(entry: RealFile, before: TreeStat, view: FileView): Promise<Result> {
-    const { ino, record, stat: { size, offlineBlocks } } = view;
-    if (before.size !== BigInt(size)) return changed('it has another size');
-    if (size === 0) return { outcome: 'same', file: { size, record: null } };
-
-    const isExempt = view.placement.copies.length === 0 && offlineBlocks === 0;
-    const why = isExempt ? null : whyUnarchived(view);
-    if (why !== null) return unarchived(why);
-
-    const checksums =
-      isExempt ? await this.contents.onlineChecksums(ino, size) : record?.segments ?? [];
-    await using file = await entry.reopen().catch(sourceError);
-    const isEqual =
-      await unless(this.contents.matches(file.fd, size, checksums), 'ENODATA').catch(sourceError);
-
-    const after = await entry.inode().catch(sourceError);
-    if (after.ctimeNs !== before.ctimeNs || after.size !== before.size) return CHANGED_IN_SOURCE;
-    if (isEqual === null) throw errnoError('EIO', 'the source has fewer bytes than its size');
-    if (isEqual && isExempt) return { outcome: 'exempt' };
-    if (isEqual) return { outcome: 'same', file: { size, record } };
-    return before.mtimeNs === view.posix.mtimeNs ? { outcome: 'differs' }
-      : changed('it has other contents and another mtime');
+    const why = whyUnarchived(view);
+    if (why !== null) return [unarchived(why), null];
+    return [{ outcome: 'same', file: { size, record } }, coverFile(size, record?.segments ?? [])];
   }
 }

@@ -1,91 +1,130 @@
 /**
- * Compares the bytes of a source file with SHA-256 checksums.
+ * Compares entries of a source with inodes of the volume, in threads of its own. A source that
+ * hangs blocks neither the event loop nor the threads that serve the targets.
  *
- * Invariant: a file matches only if each of its bytes is covered by a checksum, or is zero.
+ * Invariant: a file is `same` only if each byte of one version of it is covered by a checksum, or
+ * is zero.
  */
-import { nextData } from '../../../env/device/holes.js';
-import { readFully } from '../../../env/os/file_reads.js';
-import { pathOfFd } from '../../../env/os/tree_calls.js';
-import { piecesOf, recycle } from '../../../env/pipeline.js';
+import { hash } from 'node:crypto';
+import type { Expected, ExpectedRange, Finding } from '../../../env/os/entry_comparison.js';
+import { COMPARE_ENTRIES } from '../../../env/os/entry_comparison.js';
+import { Pipeline, recycle } from '../../../env/pipeline.js';
 import { errnoError } from '../../../observe/errors.js';
 import { Gate, forEachLimit } from '../../../util/async.js';
-import { isZero } from '../../format/tasks.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
+import { Coalescer } from '../../../util/coalescer.js';
 import { clip } from '../../stage/stage_plan.js';
 import type { Context } from '../../store/context.js';
 import { readRange } from '../../store/inspect.js';
-import type { Range } from '../../targets/target.js';
 
-type Checksum = Range & { sha256: string };
+/** Each needs about 12 MiB. They mostly wait for the source, so the cores do not matter. */
+export const SOURCE_THREADS = 4;
+/** Smaller files share a job, and are read again for each hard link. */
+const LARGE_BYTES_MIN = 128 << 10;
+const LINKED_FILES_MAX = 100_000;
+
+/** Covers a file with its checksums, which are ascending, and with zeros between them. */
+export function coverFile(size: number, checksums: readonly ExpectedRange[]): ExpectedRange[] {
+  const ranges: ExpectedRange[] = [];
+  let end = 0;
+  for (const { offset, length, sha256 } of checksums) {
+    if (end < offset) ranges.push({ offset: end, length: offset - end, sha256: null });
+    ranges.push({ offset, length, sha256 });
+    end = offset + length;
+  }
+
+  if (end < size) ranges.push({ offset: end, length: size - end, sha256: null });
+  return ranges;
+}
+
+const versionOf = (finding?: Finding): string | null =>
+  (finding !== undefined && 'version' in finding ? finding.version : null);
 
 export class SourceContents {
   readBytes = 0;
-  /** Bounds the buffers of all files. */
-  private readonly readers: Gate;
+  private readonly slots = new Gate(SOURCE_THREADS);
+  private readonly threads: Pipeline;
+  /** The last comparison of each large file with hard links. */
+  private readonly linked = new BoundedCache<string, Promise<Finding>>(LINKED_FILES_MAX);
 
   constructor(private readonly ctx: Context) {
-    this.readers = new Gate(ctx.tuning.fileParallel);
+    const limits = { threadsMax: SOURCE_THREADS, jobBytesMin: 0, startBytes: 0 };
+    const workers = ctx.pipeline.workers?.separate(limits);
+    this.threads = new Pipeline(workers && { workers });
   }
 
-  /** @param checksums ascending. @throws ENODATA if the file is shorter than `size` */
-  async matches(fd: number, size: number, checksums: readonly Checksum[]): Promise<boolean> {
-    let isSame = true as boolean;
-    await forEachLimit(checksums, this.ctx.tuning.fileParallel, (range) =>
-      this.readers.run(async () => {
-        if (isSame && await this.hash(this.read(fd, range), range) !== range.sha256) isSame = false;
-      }));
-
-    let start = 0;
-    for (const { offset, length } of [...checksums, { offset: size, length: 0 }]) {
-      if (isSame && start < offset) isSame = await this.isAllZero(fd, start, offset);
-      start = offset + length;
-    }
-    return isSame;
+  /** @returns a function whose concurrent calls for small entries share a job */
+  startPage(): (expected: Expected, nlink: number) => Promise<Finding> {
+    const small = new Coalescer(Infinity, (entries: Expected[]) => this.run(entries));
+    return (expected, nlink) => {
+      if (expected.ranges === null || expected.size < LARGE_BYTES_MIN) {
+        return small.request(expected);
+      }
+      return nlink > 1 ? this.compareLinked(expected) : this.compareLarge(expected);
+    };
   }
 
   /** For a file of the volume that has no record. It must be wholly online. */
-  async onlineChecksums(ino: bigint, size: number): Promise<Checksum[]> {
-    await using file = await this.ctx.volume.open(ino);
-    if (file === null) throw errnoError('ESTALE', 'it was deleted from the volume');
+  onlineChecksums(ino: bigint, size: number): Promise<ExpectedRange[]> {
+    const { ctx } = this;
+    return this.slots.run(async () => {
+      await using file = await ctx.volume.open(ino);
+      if (file === null) throw errnoError('ESTALE', 'it was deleted from the volume');
 
-    const checksums: Checksum[] = [];
-    for (const range of clip(await file.extents(), 'online', { offset: 0, length: size })) {
-      const chunks = readRange(this.ctx, file, range.offset, range.length);
-      checksums.push({ sha256: await this.hash(chunks, range), ...range });
-    }
-    return checksums;
-  }
-
-  private async hash(chunks: AsyncIterable<Uint8Array>, { length }: Range): Promise<string> {
-    const hash = this.ctx.pipeline.hash(length);
-    for await (const chunk of chunks) {
-      hash.update(chunk);
-      recycle(chunk);
-      await hash.ready();
-    }
-    return hash.digest();
-  }
-
-  private async isAllZero(fd: number, start: number, end: number): Promise<boolean> {
-    for (let at = start; at < end;) {
-      const [offset, hole] = nextData(pathOfFd(fd), at) ?? [end, end];
-      // A file system that reports no progress is read to the end.
-      at = hole > offset ? Math.min(hole, end) : end;
-      for await (const chunk of this.read(fd, { offset, length: at - offset })) {
-        if (!await isZero(this.ctx.pipeline, chunk)) return false;
-        recycle(chunk);
+      const checksums: ExpectedRange[] = [];
+      for (const range of clip(await file.extents(), 'online', { offset: 0, length: size })) {
+        const stream = ctx.pipeline.hash(range.length);
+        for await (const chunk of readRange(ctx, file, range.offset, range.length)) {
+          stream.update(chunk);
+          recycle(chunk);
+          await stream.ready();
+        }
+        checksums.push({ sha256: await stream.digest(), ...range });
       }
-    }
-    return true;
+      return checksums;
+    });
   }
 
-  private async *read(fd: number, { offset, length }: Range): AsyncGenerator<Uint8Array> {
-    const { pipeline, stop } = this.ctx;
-    for (const piece of piecesOf(offset, length, pipeline.chunkBytes)) {
-      stop.check();
-      const buffer = pipeline.buffers.take(piece.length);
-      if (await readFully(fd, buffer, piece.offset) < piece.length) throw errnoError('ENODATA');
-      this.readBytes += piece.length;
-      yield buffer;
+  private compareLinked(expected: Expected): Promise<Finding> {
+    const key = hash('sha256', `${expected.ino} ${JSON.stringify(expected.ranges)}`, 'base64');
+    const finding = this.compareUnlessKnown(expected, this.linked.get(key));
+    this.linked.set(key, finding);
+    return finding;
+  }
+
+  /** Names that are one file in the volume can be different files in the source. */
+  private async compareUnlessKnown(expected: Expected, earlier?: Promise<Finding>):
+  Promise<Finding> {
+    const version = versionOf(await earlier?.catch(() => undefined));
+    if (version !== null) {
+      const [finding] = await this.run([{ ...expected, ranges: null }]);
+      if (versionOf(finding) === version) return { version };
     }
+    return this.compareLarge(expected);
+  }
+
+  /** Each range is a job, so that several threads read one file. */
+  private async compareLarge(expected: Expected): Promise<Finding> {
+    let result: Finding | undefined;
+    const hasFailed = (): boolean => result !== undefined && versionOf(result) === null;
+
+    await forEachLimit(expected.ranges ?? [], SOURCE_THREADS, async (range) => {
+      if (hasFailed()) return;
+      const [finding] = await this.run([{ ...expected, ranges: [range] }]);
+      if (hasFailed()) return;
+
+      const version = versionOf(finding);
+      const isMixed = result !== undefined && version !== null && version !== versionOf(result);
+      result = isMixed ? { difference: 'unstable' } : finding;
+    });
+    return result as Finding;
+  }
+
+  private run(entries: Expected[]): Promise<Finding[]> {
+    return this.slots.run(() => {
+      this.ctx.stop.check();
+      return this.threads.run(COMPARE_ENTRIES, entries,
+        { onProgress: (bytes) => { this.readBytes += bytes as number; } });
+    });
   }
 }

@@ -8,16 +8,18 @@
  *   - an entry without data is covered only by `writeCatalogue`, which must end a comparison
  */
 import { asScoutfsError } from '../../../observe/errors.js';
-import { forEachLimit, inBatches } from '../../../util/async.js';
+import { forEachLimit } from '../../../util/async.js';
 import { catalogueNow } from '../../copy/catalogue_now.js';
+import type { Claim } from '../../reclaim/release_evidence.js';
 import { Evidence } from '../../reclaim/release_evidence.js';
 import { BUSY_TEXT } from '../../state/busy.js';
 import { BUSY, CONFLICT, hasSameBytes } from '../../state/record.js';
-import { isFatal } from '../../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
-import type { FileView } from '../../store/inspect.js';
-import { protectionOf } from '../../store/inspect.js';
-import { readInodes } from './inodes.js';
+import type { FileView, Ledgers } from '../../store/inspect.js';
+import { VIEW_PARTS, inspectRow, protectionIn } from '../../store/inspect.js';
+import type { Read } from '../../volume/row_pages.js';
+import { byIno, rowPages } from '../../volume/row_pages.js';
 import type { Result, SourceEntry } from './outcome.js';
 import { MISSING, changed, unarchived, unreadable } from './outcome.js';
 
@@ -44,7 +46,7 @@ export function whyUnarchived({ placement, names, record }: FileView): string | 
  * Writes all changes so far to the catalogue.
  * @returns null if every target has just listed them, and otherwise the problem
  */
-export async function writeCatalogue(ctx: Context): Promise<string | null> {
+export async function writeCatalogue(ctx: Context, attempt = 1): Promise<string | null> {
   const { catalogue } = ctx;
   try {
     await ctx.checkPolicy();
@@ -62,9 +64,14 @@ export async function writeCatalogue(ctx: Context): Promise<string | null> {
       .map(([name]) => name);
     if ((await lagging()).length === 0) return null;
 
-    const { errors } = await catalogue.maintain({ keepMs: null, isForRelease: true });
+    const { errors, lost } = await catalogue.maintain({ keepMs: null, isForRelease: true });
     const names = await lagging();
-    return names.length === 0 ? null : `the catalogue on ${names.join(', ')} is not up to date: ${
+    if (names.length === 0) return null;
+
+    // Maintenance may have started a new base, or the agent may have been uploading a part.
+    const mayPass = lost.length > 0 || errors.length === 0;
+    if (mayPass && attempt < CATALOGUE_ATTEMPTS) return await writeCatalogue(ctx, attempt + 1);
+    return `the catalogue on ${names.join(', ')} is not up to date: ${
       errors[0] ?? "see 'scoutfs archive status'"}`;
   } catch (e) {
     if (isFatal(e)) throw e;
@@ -72,25 +79,57 @@ export async function writeCatalogue(ctx: Context): Promise<string | null> {
   }
 }
 
-/** @param compared the file as it was compared with its source */
-async function objectionTo(ctx: Context, evidence: Evidence, view: FileView | null,
-  compared: NonNullable<Result['file']>): Promise<Objection | null> {
+/** @returns what the targets must show, unless the volume's own state is an objection */
+function claimOf(ctx: Context, { file }: SourceEntry, view: FileView | null, ledgers: Ledgers):
+Claim | Result {
   if (view === null) return MISSING;
-  if (view.stat.size !== compared.size) return CHANGED_IN_VOLUME;
+  if (view.stat.size !== file?.size) return CHANGED_IN_VOLUME;
   // The catalogue's cursor may have passed it without a line.
   if (view.names.includes(BUSY)) return unarchived(BUSY_TEXT);
 
-  const record = compared.record && view.record;
-  if (compared.record !== null) {
-    if (record === null || !hasSameBytes(record, compared.record)) return CHANGED_IN_VOLUME;
-    const why = whyUnarchived(view) ?? (await protectionOf(ctx, view, evidence.ledgers)).unusable;
-    if (why !== null) return unarchived(why);
+  const { record, stat: { metaSeq: seq } } = view;
+  if (file.record === null) return { view, segments: [], seq };
+  if (record === null || !hasSameBytes(record, file.record)) return CHANGED_IN_VOLUME;
+
+  const why = whyUnarchived(view) ?? protectionIn(ctx, view, ledgers).unusable;
+  return why === null ? { view, segments: record.segments, seq } : unarchived(why);
+}
+
+async function checkPage(ctx: Context, evidence: Evidence, page: readonly Read<SourceEntry>[],
+  report: (entry: SourceEntry, objection: Objection | null) => void): Promise<void> {
+  const views = new Map<SourceEntry, FileView | null>();
+  for (const read of page) {
+    try {
+      views.set(read.item, inspectRow(ctx, read.row));
+    } catch (e) {
+      report(read.item, unreadable(e));
+    }
   }
 
-  const segments = record?.segments ?? [];
-  const objection = await evidence.check({ view, segments, seq: view.stat.metaSeq });
-  return objection &&
-    { needsPart: objection.outcome === 'uncatalogued', ...unarchived(objection.reason) };
+  const ledgers = await evidence.ledgers.load(views.values());
+  const claims = new Map<SourceEntry, Claim>();
+  for (const [entry, view] of views) {
+    try {
+      const claim = claimOf(ctx, entry, view, ledgers);
+      if ('outcome' in claim) report(entry, claim);
+      else claims.set(entry, claim);
+    } catch (e) {
+      report(entry, unreadable(e));
+    }
+  }
+
+  // After an error, each claim is checked alone, so that only the affected ones fail.
+  const facts = await evidence.load([...claims.values()]).catch(ignoreUnlessFatal);
+  await forEachLimit([...claims], ctx.tuning.fileParallel, async ([entry, claim]) => {
+    try {
+      const objection = facts && evidence.isFresh(claim, facts)
+        ? evidence.objectionTo(claim, facts) : await evidence.check(claim);
+      report(entry, objection &&
+        { needsPart: objection.outcome === 'uncatalogued', ...unarchived(objection.reason) });
+    } catch (e) {
+      report(entry, unreadable(e));
+    }
+  });
 }
 
 /** Reports each of the entries, which are `same` so far. @throws NOT_OWNER */
@@ -101,17 +140,16 @@ export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[
   const evidence = await Evidence.gather(ctx);
   // Unlike a release, it needs the catalogue on a trial volume too, and for every type of inode.
   const survey = await ctx.catalogue.survey();
+
+  const files: SourceEntry[] = [];
+  for (const entry of entries) {
+    if (entry.file !== undefined) files.push(entry);
+    else report(survey.isFlawed(entry.ino) ? { ...entry, ...FLAWED } : entry);
+  }
+
   const uncatalogued: SourceEntry[] = [];
-
-  for await (const page of inBatches(entries, ctx.tuning.callInodes)) {
-    const read = await readInodes(ctx, page.flatMap(({ ino, file }) => (file ? ino : [])));
-    const judge = async ({ ino, file }: SourceEntry): Promise<Objection | null> => {
-      if (file === undefined) return survey.isFlawed(ino) ? FLAWED : null;
-      return objectionTo(ctx, evidence, (await read(ino))?.view ?? null, file);
-    };
-
-    await forEachLimit(page, ctx.tuning.fileParallel, async (entry) => {
-      const objection: Objection | null = await judge(entry).catch(unreadable);
+  for await (const page of rowPages(ctx, files.sort(byIno), VIEW_PARTS)) {
+    await checkPage(ctx, evidence, page, (entry, objection) => {
       if (objection?.needsPart === true && attempt < CATALOGUE_ATTEMPTS) uncatalogued.push(entry);
       else report(objection === null ? entry : { ...entry, ...objection });
     });

@@ -1,6 +1,7 @@
 /**
  * The outcomes of comparing a source tree with the archive (`compare.ts`).
  */
+import { pathText } from '../../../env/os/path_bytes.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { strerror } from '../../../observe/strerror.js';
 import { BUSY_TEXT, isBusy } from '../../state/busy.js';
@@ -30,15 +31,16 @@ export interface SourceEntry extends Result {
 export const changed = (reason: string): Result => ({ outcome: 'changed', reason });
 export const unarchived = (reason: string): Result => ({ outcome: 'unarchived', reason });
 
+export const SAME: Result = { outcome: 'same' };
 export const MISSING: Result = { outcome: 'missing' };
 export const OTHER_TYPE = changed('it has another type');
 export const CHANGED_IN_SOURCE = changed('it changed in the source during the comparison');
 
 const endsComparison = (e: unknown): boolean => isFatal(e) || asScoutfsError(e).code === IN_VOLUME;
 
-export function sourceInVolume(path: string): ScoutfsError {
+export function sourceInVolume(path: Buffer): ScoutfsError {
   return new ScoutfsError(IN_VOLUME, 'EINVAL', { message:
-    `'${path}' of the source is in the volume itself; give the tree that was copied` });
+    `'${pathText(path)}' of the source is in the volume itself; give the tree that was copied` });
 }
 
 /** Node's message would name a descriptor in procfs. */

@@ -3,21 +3,21 @@
  *
  * Invariants
  *   - it follows no symlink, and opens only directories
- *   - a directory comes after its entries, and stays open until the caller passes it to `finish`
+ *   - a directory comes after its entries, and stays open until the caller passes it to `finish`,
+ *     unless no `Pair` needs it
  *   - memory depends on the depth of the tree, not on the size of a directory, unless the mount
  *     cannot look up a name by inode number
  */
 import { Filesystem } from '../../../api/filesystem.js';
-import { pathText } from '../../../env/os/path_bytes.js';
+import { isInVolume } from '../../../env/os/entry_comparison.js';
 import { pathOfFd } from '../../../env/os/tree_calls.js';
 import type { Directory } from '../../restore/directory.js';
 import { unless } from '../../restore/directory.js';
-import type { TreeStat } from '../../restore/tree.js';
 import type { Context } from '../../store/context.js';
-import type { Inode, PosixStat } from '../../volume/volume.js';
+import type { Inode } from '../../volume/volume.js';
 import type { Result, SourceEntry } from './outcome.js';
 import {
-  CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, sourceError, sourceInVolume, unreadable,
+  CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, SAME, sourceError, sourceInVolume, unreadable,
 } from './outcome.js';
 
 /** A listing is cheaper than a lookup for each name. It is used up to these bytes of names. */
@@ -30,37 +30,26 @@ export interface Pair {
   path: Buffer;
   ino: bigint;
   parent: Directory;
-  name: Buffer;
+  /** In latin1. */
+  name: string;
 }
 
 export type Step = Pair | SourceEntry & { finished?: Directory };
 
 export class SourceWalk implements AsyncDisposable {
   private readonly open = new Set<Directory>();
+  /** The open directories that are the parent of a pair. */
+  private readonly parents = new Set<Directory>();
+  private readonly page: Step[] = [];
   /** The device numbers of the file systems that are known not to be the volume. */
   private readonly otherDevs = new Set<bigint>();
 
   constructor(private readonly ctx: Context, private readonly volumeDev: bigint) {}
 
   /** Takes over `source`. */
-  async *directory(source: Directory, ino: bigint, path: Buffer = TOP): AsyncGenerator<Step> {
-    this.open.add(source);
-    let result: Result;
-    try {
-      result = yield* this.entries(source, ino, path);
-    } catch (e) {
-      result = unreadable(e);
-    }
-    yield { path, ino, finished: source, ...result };
-  }
-
-  /**
-   * A file that is compared with itself would be staged, and erasing the source would delete it.
-   * An NFS export of the volume has its own device number, but the same inode and ctime.
-   */
-  checkIsOutside(path: Buffer, source: TreeStat, ino: bigint, own: PosixStat): void {
-    const isItself = source.ino === ino && source.ctimeNs === own.ctimeNs;
-    if (isItself || source.dev === this.volumeDev) throw sourceInVolume(pathText(path));
+  async *pages(source: Directory, ino: bigint): AsyncGenerator<Step[]> {
+    yield* this.directory(source, ino, TOP);
+    yield this.page;
   }
 
   async finish(source: Directory): Promise<void> {
@@ -79,47 +68,61 @@ export class SourceWalk implements AsyncDisposable {
     await using fs = await Filesystem.open(pathOfFd(file.fd)).catch(sourceError);
     // Only scoutfs has this ioctl.
     const stat = await fs.stat().catch(() => null);
-    if (stat?.fsid === (await this.ctx.volume.stat()).fsid) throw sourceInVolume(pathText(path));
+    if (stat?.fsid === (await this.ctx.volume.stat()).fsid) throw sourceInVolume(path);
     this.otherDevs.add(dev);
   }
 
+  private async *directory(source: Directory, ino: bigint, path: Buffer): AsyncGenerator<Step[]> {
+    this.open.add(source);
+    let result: Result;
+    try {
+      result = yield* this.entries(source, ino, path);
+    } catch (e) {
+      result = unreadable(e);
+    }
+
+    const isParent = this.parents.delete(source);
+    if (!isParent) await this.finish(source);
+    this.page.push({ path, ino, ...result, ...isParent && { finished: source } });
+  }
+
   private async *entries(source: Directory, ino: bigint, path: Buffer):
-  AsyncGenerator<Step, Result> {
+  AsyncGenerator<Step[], Result> {
     await using own = await this.ctx.volume.open(ino);
     if (own === null) return MISSING;
     if (own.posix.type !== 'directory') return OTHER_TYPE;
 
     const before = await source.file.inode().catch(sourceError);
-    this.checkIsOutside(path, before, ino, own.posix);
+    // A file that is compared with itself would be staged, and erasing the source would delete it.
+    const { ctimeNs } = own.posix;
+    if (isInVolume(before, { dev: this.volumeDev, ino, ctimeNs })) throw sourceInVolume(path);
     await this.checkFsid(path, source, before.dev);
 
     const lookUp = this.lookUpIn(own);
     for await (const { name, type } of listing(source)) {
-      const below = path === TOP ? Buffer.from(name) : Buffer.concat([path, SLASH, name]);
+      if (this.page.length >= this.ctx.tuning.callInodes) yield this.page.splice(0);
+
+      const below = path === TOP ? name : Buffer.concat([path, SLASH, name]);
       const child = await lookUp(name);
       if (child === null) {
-        yield { path: below, ino: 0n, ...MISSING };
+        this.page.push({ path: below, ino: 0n, ...MISSING });
         continue;
       }
 
-      const pair = { path: below, ino: child, parent: source, name: below.subarray(-name.length) };
-      if (type === 'directory' || type === 'unknown') yield* this.descend(pair);
-      else yield pair;
+      const opened = type === 'directory' || type === 'unknown' ? await enter(source, name) : null;
+      if (opened === null) {
+        this.parents.add(source);
+        this.page.push({ path: below, ino: child, parent: source, name: name.toString('latin1') });
+      } else if ('outcome' in opened) {
+        this.page.push({ path: below, ino: child, ...opened });
+      } else {
+        yield* this.directory(opened, child, below);
+      }
     }
 
     // A listing can skip an entry that is renamed meanwhile.
     const after = await source.file.inode().catch(sourceError);
-    return after.ctimeNs === before.ctimeNs ? { outcome: 'same' } : CHANGED_IN_SOURCE;
-  }
-
-  private async *descend(pair: Pair): AsyncGenerator<Step> {
-    const { path, ino, parent, name } = pair;
-    const source = await unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP', 'ENOENT')
-      .catch(sourceError).catch(unreadable);
-
-    if (source === null) yield pair;
-    else if ('outcome' in source) yield { path, ino, ...source };
-    else yield* this.directory(source, ino, path);
+    return after.ctimeNs === before.ctimeNs ? SAME : CHANGED_IN_SOURCE;
   }
 
   private lookUpIn(dir: Inode): (name: Buffer) => Promise<bigint | null> {
@@ -136,6 +139,12 @@ export class SourceWalk implements AsyncDisposable {
       return inos.get(name.toString('latin1')) ?? null;
     };
   }
+}
+
+/** @returns null if the entry is no directory */
+function enter(parent: Directory, name: Buffer): Promise<Directory | Result | null> {
+  return unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP', 'ENOENT')
+    .catch(sourceError).catch(unreadable);
 }
 
 async function* listing({ file }: Directory): AsyncGenerator<{ name: Buffer; type: string }> {
