@@ -1,6 +1,6 @@
 /**
- * A mount of release 0.5.0 restarts into this build. Its applications see only a pause, and its
- * archive keeps its timelines. failover/restarts.test.ts upgrades a whole cluster.
+ * A mount of an earlier release restarts into this build. Its applications see only a pause, and
+ * its archive keeps its timelines. failover/restarts.test.ts upgrades a whole cluster.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -10,34 +10,36 @@ import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { sh, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
 import { runsRelease, startUser } from '../lib/restarts.js';
-import { RELEASE_0_5_0, buildRelease, skipWithoutCommit } from '../release/build.js';
+import { RELEASE_0_5_0, RELEASE_0_6_0, buildRelease, skipWithoutCommit } from '../release/build.js';
 
 /** Like upstream's module, it has neither a marked rid nor cluster-wide file locks. */
 const RELEASE_WITHOUT_LOCKS = 'c3a9274';
 const HOW = { skip: skipWithoutFuse() || skipWithoutCommit(RELEASE_0_5_0), timeout: 1_200_000 };
 const NIGHTLY = { ...HOW, skip: skipUnlessNightly() || HOW.skip };
 
-t.test('applications see only a pause', HOW, async (t) => {
-  const cluster = await ClusterMounts.make('restart-release', { members: 1 });
-  t.teardown(() => cluster.end());
-  const node = cluster.node(0);
-  node.host.program = await buildRelease(RELEASE_0_5_0);
-  await node.mount();
+for (const release of [RELEASE_0_5_0, RELEASE_0_6_0]) {
+  t.test(`applications on ${release} see only a pause`, HOW, async (t) => {
+    const cluster = await ClusterMounts.make('restart-release', { members: 1 });
+    t.teardown(() => cluster.end());
+    const node = cluster.node(0);
+    node.host.program = await buildRelease(release);
+    await node.mount();
 
-  const { pid, rid } = node;
-  const endUser = await startUser('holder', node.p('work'), node.control('rid'));
-  t.ok(runsRelease(node, RELEASE_0_5_0));
+    const { pid, rid } = node;
+    const endUser = await startUser('holder', node.p('work'), node.control('rid'));
+    t.ok(runsRelease(node, release));
 
-  delete node.host.program;
-  await node.must('restart', node.mnt);
-  t.notOk(runsRelease(node, RELEASE_0_5_0));
-  t.strictSame([node.pid, node.rid], [pid, rid]);
-  t.equal(await endUser(), '');
+    delete node.host.program;
+    await node.must('restart', node.mnt);
+    t.notOk(runsRelease(node, release));
+    t.strictSame([node.pid, node.rid], [pid, rid]);
+    t.equal(await endUser(), '');
 
-  await node.umount();
-  t.strictSame(cluster.loggedErrors(), []);
-  t.strictSame(await cluster.check(), []);
-});
+    await node.umount();
+    t.strictSame(cluster.loggedErrors(), []);
+    t.strictSame(await cluster.check(), []);
+  });
+}
 
 t.test('a restart into 0.5.0 is refused with options that it lacks', HOW, async (t) => {
   const cluster = await ClusterMounts.make('restart-release', { members: 1 });

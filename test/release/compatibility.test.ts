@@ -4,7 +4,8 @@
  * The `--json` keys need a mount, so mounted/json_keys.test.ts compares them.
  *
  * 0.5.0.json is the interface of commit 1daa6a82. Its restart state and its timelines need a mount
- * too: see mounted/restart_release.test.ts.
+ * too: see mounted/restart_release.test.ts. 0.6.0.json is commit 989ef19e, whose purge marks and
+ * policy revisions archiver/mounted/earlier_release.test.ts reads.
  *
  * The first three snapshots are named by commit: `348689a` is 0.2.0. `0.3.0` is commit 46bc6e6.
  */
