@@ -18,6 +18,11 @@ const DT_REG = 8;
 const XATTR_FLAGS = { create: XATTR_CREATE, replace: XATTR_REPLACE } as const;
 type Only = keyof typeof XATTR_FLAGS;
 
+/** For a call that writes no file data, so that ENOSPC can only mean the metadata device. */
+export function rethrowMetadataError(e: unknown): never {
+  throw asScoutfsError(e).errno === 'ENOSPC' ? errnoError('ENOSPC', METADATA_FULL) : e;
+}
+
 export async function* entriesByNumber(calls: ByNumber, dir: bigint, from?: bigint):
 AsyncGenerator<DirEntry> {
   for await (const { name, ino, type, next } of calls.entries(dir, from)) {
@@ -40,7 +45,7 @@ export async function changeXattrByNumber(calls: ByNumber, ino: bigint, name: st
     if (errno === 'EEXIST' || errno === 'ENODATA') return false;
     // Not a hidden name; an unlinked file; a value that the daemon cannot read from this process.
     if (errno === 'EINVAL' || errno === 'ENOENT' || errno === 'EFAULT') return null;
-    throw errno === 'ENOSPC' ? errnoError(errno, METADATA_FULL) : e;
+    return rethrowMetadataError(e);
   }
 }
 

@@ -24,9 +24,8 @@ import { Gate } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { MOUNT_GONE } from '../stop.js';
 import { LockWaits } from './lock_waits.js';
-import { changeXattrByNumber, entriesByNumber } from './mounted_directory.js';
+import { changeXattrByNumber, entriesByNumber, rethrowMetadataError } from './mounted_directory.js';
 import type { DirEntry, Extent, Inode, InodeStat, PosixStat } from './volume.js';
-import { METADATA_FULL } from './volume.js';
 
 const NS_PER_SEC = 1_000_000_000n;
 
@@ -172,18 +171,19 @@ export class MountedInode implements Inode {
       return true;
     } catch (e) {
       if (only !== undefined && isErrno(e, only === 'create' ? 'EEXIST' : 'ENODATA')) return false;
-      throw isErrno(e, 'ENOSPC') ? errnoError('ENOSPC', METADATA_FULL) : e;
+      return rethrowMetadataError(e);
     }
   }
 
   async removeXattr(name: string): Promise<boolean> {
     return await this.changeByNumber(name, null, 'replace')
-      ?? await this.locksInode((file) => file.removeXattr(bytesOf(name)));
+      ?? await this.locksInode((file) => file.removeXattr(bytesOf(name)))
+        .catch(rethrowMetadataError);
   }
 
   async touch(): Promise<void> {
     const crtime = timestampOf((await this.stat()).crtimeNs);
-    await this.with('scan', (file) => file.setAttributes({ crtime }));
+    await this.with('scan', (file) => file.setAttributes({ crtime })).catch(rethrowMetadataError);
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {

@@ -131,6 +131,7 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
     rig.must(...mount, rig.log);
     try {
       t.match(rig.sh('for i in $(seq 50); do touch new$i 2>&1 || break; sync .; done'), /No space/);
+      t.match(rig.archive('run', '--once'), { status: 1, err: /metadata device is full.*resize/ });
       rig.mustArchive('stage', rig.file('image'));
       await withLog(rig, rig.path('agent.log'), () => { t.equal(read('small') + read('large'), ''); });
       t.throws(() => { fs.appendFileSync(rig.file('small'), 'x'); }, { code: 'ENOSPC' });
