@@ -1,6 +1,7 @@
 /**
  * `scoutfs archive verify --source SOURCE DIR`: reads the tree that DIR was copied from, and
- * compares it with the SHA-256 of the archived copies. Status 0 permits erasing SOURCE.
+ * compares it with the SHA-256 of the archived copies. Erasing SOURCE needs status 0, and a drill
+ * to find objects that are corrupt at the right size.
  */
 import * as fs from 'node:fs';
 import { Directory, SourceComparison } from '../../archiver.js';

@@ -1,6 +1,6 @@
 /**
  * Compares a source tree with the records of the files that were copied from it. An administrator
- * erases the source if every entry is `same`.
+ * erases the source only if every entry is `same`.
  *
  * Invariants
  *   - it stages nothing, reads no container, and changes no user's file. It marks no conflict,
