@@ -73,8 +73,8 @@ const isDataFull = (result: StageResult | undefined): boolean =>
   result?.outcome === 'retry' && result.cause === 'data full';
 
 /** The copy cursor reports an inode that cannot be read. */
-function isFlagged({ result: row }: Read): boolean {
-  return row instanceof Row && isNamedFile(row.posix) && isRequestedIn(row);
+function isFlagged({ rowOrNull: row }: Read): boolean {
+  return row !== null && isNamedFile(row.posix) && isRequestedIn(row);
 }
 
 export class Requests {
@@ -288,7 +288,9 @@ export class Requests {
     const { ctx, queue } = this;
     const obsolete: bigint[] = [];
     for await (const read of readRows(ctx, inos, { ...VIEW_PARTS, filesOnly: false })) {
-      const [{ ino }, facts] = [read, this.currentFacts(read)];
+      const { ino } = read;
+      // Staging meets the same error and reports it.
+      const facts = read.tryJudge((row) => this.currentFacts(row));
       const entry = queue.get(ino);
       if (entry === undefined) continue;
 
@@ -308,17 +310,9 @@ export class Requests {
   }
 
   /** @returns "obsolete" if the file has lost the rule that has requested it */
-  private currentFacts(read: Read): Facts | 'obsolete' | null {
-    try {
-      const { row } = read;
-      if (row === null) return null;
-      const hasLostRule =
-        this.isByRule(row) && inspectRow(this.ctx, row)?.placement.release === true;
-      return hasLostRule ? 'obsolete' : this.factsOf(row);
-    } catch {
-      // Staging meets the same error and reports it.
-      return null;
-    }
+  private currentFacts(row: Row): Facts | 'obsolete' {
+    const hasLostRule = this.isByRule(row) && inspectRow(this.ctx, row)?.placement.release === true;
+    return hasLostRule ? 'obsolete' : this.factsOf(row);
   }
 
   /** A batch has the files of several users, so that they are read from tape in one order. */

@@ -26,7 +26,7 @@ import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView, Ledgers } from '../store/inspect.js';
 import { LedgerCache, VIEW_PARTS, inspectRow } from '../store/inspect.js';
-import type { Read } from '../volume/row_pages.js';
+import type { Row } from '../volume/row.js';
 import { rowPages } from '../volume/row_pages.js';
 import { releaseNow } from '../agent/release_now.js';
 
@@ -165,7 +165,7 @@ export class StageRoom {
       (await volume.stat()).committedSeq);
     const open: Candidate[] = [];
     for await (const page of rowPages(ctx, walk, { extents: hidesAllocated, ...VIEW_PARTS })) {
-      const files = page.flatMap((read) => this.allocatedFile(read) ?? []);
+      const files = page.flatMap((read) => read.tryJudge((row) => this.allocatedFile(row)) ?? []);
       const ledgers = await loadFacts(ctx, files.map(({ view }) => view), cache);
 
       // Concurrent queries for open files share a call. The agents report a file that fails.
@@ -179,16 +179,11 @@ export class StageRoom {
     yield* open;
   }
 
-  /** @returns null for a named file, and for one that frees nothing or cannot be read */
-  private allocatedFile(read: Read): { view: FileView; bytes: number } | null {
-    try {
-      const { row } = read;
-      const view = this.named.has(read.ino) ? null : inspectRow(this.ctx, row);
-      const bytes = row && view ? allocatedIn(row) : 0;
-      return view && bytes > 0 ? { view, bytes } : null;
-    } catch {
-      return null;
-    }
+  /** @returns null for a named file, and for one that frees nothing */
+  private allocatedFile(row: Row): { view: FileView; bytes: number } | null {
+    const view = this.named.has(row.ino) ? null : inspectRow(this.ctx, row);
+    const bytes = view === null ? 0 : allocatedIn(row);
+    return view && bytes > 0 ? { view, bytes } : null;
   }
 
   private async candidate(view: FileView, bytes: number, ledgers: Ledgers):

@@ -96,7 +96,7 @@ export class CatalogueLag {
     };
     // A whole row from an open inode would fail under a lease.
     const times = mapRows(ctx, inos, { batchOnly: true, paths: true }, (read) =>
-      timeOf(read.ino, read.needsOpen ? null : read.row).catch((e: unknown) => {
+      timeOf(read.ino, read.rowOrNull).catch((e: unknown) => {
         if (isFatal(e)) throw e;
         return partMs;
       }));

@@ -158,7 +158,7 @@ export class OnlineSource {
     const { ino, segment, segment: { offset, length } } = read.item;
     if (length > BATCH_DATA_BYTES_MAX) return null;
 
-    const data = read.needsOpen ? null : read.row?.data?.subarray(offset, offset + length) ?? null;
+    const data = read.rowOrNull?.data?.subarray(offset, offset + length);
     this.ctx.stats.readBytes += data?.length ?? 0;
     return data ?? await withOpen(this.ctx.volume, ino, (file) => collect(this.read(file, segment)))
       .catch(() => null);

@@ -154,11 +154,11 @@ export async function chargeInode(volume: Volume, ino: bigint): Promise<boolean>
  */
 export async function chargePage(d: RowDeps, page: readonly Read[],
   onCharged: (ino: bigint, hasChanged: boolean) => void): Promise<void> {
-  const rows = page.flatMap((read) => (read.needsOpen ? [] : read.row ?? []));
+  const rows = page.flatMap((read) => read.rowOrNull ?? []);
   const dirs = new Set(rows.flatMap((row) => (isUnlisted(row.posix) ? parentOf(row) : [])));
   const projects = new Map<bigint, bigint | undefined>();
   for await (const dir of readRows(d, dirs, { batchOnly: true })) {
-    if (!dir.needsOpen) projects.set(dir.ino, dir.row?.stat.projectId);
+    projects.set(dir.ino, dir.rowOrNull?.stat.projectId);
   }
 
   const changes: XattrChange[] = [];

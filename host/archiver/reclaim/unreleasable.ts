@@ -13,7 +13,6 @@
 import { START } from '../state/cursor.js';
 import { unexpired } from '../state/file_pins.js';
 import { STATE } from '../state/keys.js';
-import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
@@ -64,16 +63,9 @@ async function examine(ctx: Context, inos: readonly bigint[], unitBytes: number)
 Promise<Map<bigint, { reason: keyof Unreleasable; bytes: number }>> {
   const found = new Map<bigint, { reason: keyof Unreleasable; bytes: number }>();
   for await (const read of readRows(ctx, inos, { ...VIEW_PARTS, extents: hidesAllocated })) {
-    try {
-      const { ino, row } = read;
-      const reason = row && whyUnreleasable(row, inspectRow(ctx, row), ctx.now());
-      if (row === null || reason === null) continue;
-
-      const bytes = allocatedIn(row);
-      if (isSampled(ino, bytes, unitBytes)) found.set(ino, { reason, bytes });
-    } catch (e) {
-      ignoreUnlessFatal(e);
-    }
+    const reason = read.tryJudge((row) => whyUnreleasable(row, inspectRow(ctx, row), ctx.now()));
+    const bytes = read.tryJudge(allocatedIn) ?? 0;
+    if (reason && isSampled(read.ino, bytes, unitBytes)) found.set(read.ino, { reason, bytes });
   }
   return found;
 }

@@ -5,7 +5,6 @@
 import { U64Set } from '../../util/u64_set.js';
 import type { Needs, NeedsOptions } from '../catalogue/needs.js';
 import { lackingTargets } from '../state/ledger.js';
-import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { walkLedgers } from '../store/ledger_walk.js';
@@ -15,13 +14,9 @@ async function exemptAmong(ctx: Context, inos: readonly number[]): Promise<Set<n
   const exempt = new Set<number>();
   for await (const read of readRows(ctx, inos.map(BigInt), VIEW_PARTS)) {
     ctx.stop.check();
-    try {
-      const view = inspectRow(ctx, read.row);
-      const isExempt = view?.placement.copies.length === 0 && view.stat.offlineBlocks === 0;
-      if (isExempt) exempt.add(Number(read.ino));
-    } catch (e) {
-      ignoreUnlessFatal(e);
-    }
+    const view = read.tryJudge((row) => inspectRow(ctx, row));
+    const isExempt = view?.placement.copies.length === 0 && view.stat.offlineBlocks === 0;
+    if (isExempt) exempt.add(Number(read.ino));
   }
   return exempt;
 }

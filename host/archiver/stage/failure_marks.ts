@@ -10,34 +10,29 @@
 import { FAILED } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { failureFrom } from '../store/inspect.js';
-import type { Read } from '../volume/row_pages.js';
+import type { Row } from '../volume/row.js';
 import { rowPages } from '../volume/row_pages.js';
 import type { XattrChange } from '../volume/volume.js';
 
 /** The reader whose wait has just ended has the file open. */
 const MARK_PARTS = { xattrs: (name: string) => name === FAILED, evenIfOpen: true };
 
-function removalOf(read: Read): XattrChange | null {
-  try {
-    const { row } = read;
-    if (row === null || row.stat.offlineBlocks > 0) return null;
+function removalOf(row: Row): XattrChange | null {
+  if (row.stat.offlineBlocks > 0) return null;
 
-    // A mark with `invalid` also records a conflict.
-    const failure = failureFrom(row.json(FAILED));
-    if (failure?.step !== 'stage' || failure.invalid !== undefined) return null;
+  // A mark with `invalid` also records a conflict.
+  const failure = failureFrom(row.json(FAILED));
+  if (failure?.step !== 'stage' || failure.invalid !== undefined) return null;
 
-    // A read can change `metaSeq`.
-    const { ino, dataVersion, ctimeNs } = row.expected;
-    return { ino, dataVersion, ctimeNs, keepCtime: true, remove: [FAILED] };
-  } catch {
-    return null;
-  }
+  // A read can change `metaSeq`.
+  const { ino, dataVersion, ctimeNs } = row.expected;
+  return { ino, dataVersion, ctimeNs, keepCtime: true, remove: [FAILED] };
 }
 
 /** @param inos marked files for which a stage has just ended */
 export async function clearStageFailures(ctx: Context, inos: readonly bigint[]): Promise<void> {
   for await (const page of rowPages(ctx, inos, MARK_PARTS)) {
-    const removals = page.flatMap((read) => removalOf(read) ?? []);
+    const removals = page.flatMap((read) => read.tryJudge(removalOf) ?? []);
     if (removals.length > 0) await ctx.volume.batch?.record(removals);
   }
 }

@@ -98,11 +98,12 @@ export class KnownLines {
   private async lookUp(inos: readonly bigint[], coveredSeq: bigint,
     onError?: (e: unknown) => unknown): Promise<Map<bigint, bigint>> {
     const { ctx, ctx: { tuning, volume }, parts } = this;
-    const [seqs, others] = [new Map<bigint, bigint>(), [] as bigint[]];
+    const seqs = new Map<bigint, bigint>();
+    const others: bigint[] = [];
     for await (const page of rowPages(ctx, inos, { batchOnly: true, ...parts })) {
-      for (const read of page) {
-        if (read.needsOpen) others.push(read.ino);
-        else if (read.row) seqs.set(read.ino, this.note(read.row, read.row.stat, coveredSeq));
+      for (const { ino, rowOrNull: row } of page) {
+        if (row === null) others.push(ino);
+        else seqs.set(ino, this.note(row, row.stat, coveredSeq));
       }
     }
 

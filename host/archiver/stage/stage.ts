@@ -22,7 +22,6 @@ import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { markBad } from '../store/objects.js';
 import { changeAll } from '../volume/change_all.js';
 import { rowOf } from '../volume/row.js';
-import type { Read } from '../volume/row_pages.js';
 import { rowPages, withOpen } from '../volume/row_pages.js';
 import type { Expected, Inode } from '../volume/volume.js';
 import { BATCH_DATA_BYTES_MAX, BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
@@ -286,10 +285,11 @@ export class StageService {
   /** The plans are in the order of `inos`. */
   async planAll(inos: readonly bigint[], around?: Around): Promise<Map<bigint, Planned>> {
     const { ctx, ctx: { tuning } } = this;
-    const [plans, others] = [new Map<bigint, Planned>(), [] as bigint[]];
+    const plans = new Map<bigint, Planned>();
+    const others: bigint[] = [];
     for await (const page of rowPages(ctx, inos, { batchOnly: true })) {
       for (const read of page) {
-        const planned = this.planRow(read);
+        const planned = read.tryJudge((row) => needsInRow(tuning, row));
         plans.set(read.ino, planned ?? []);
         if (planned === null) others.push(read.ino);
       }
@@ -305,17 +305,6 @@ export class StageService {
     await ctx.mender.findRecords(unrecorded);
     await planEach(unrecorded);
     return plans;
-  }
-
-  /** @returns null if the file has to be opened */
-  private planRow(read: Read): Planned | null {
-    if (read.needsOpen) return null;
-    try {
-      const { row } = read;
-      return row?.posix.type === 'file' ? needsInRow(this.ctx.tuning, row) : [];
-    } catch (e) {
-      return this.volumeFailure(e);
-    }
   }
 
   private async planOpen(file: Inode, around?: Around, mayPunch = true): Promise<Planned> {
@@ -440,10 +429,11 @@ export class StageService {
   /** The needs that another process has staged. Staging meets any error again, and reports it. */
   private async onlineAmong(needs: readonly Need[]): Promise<Need[]> {
     const { ctx } = this;
-    const [online, unclear] = [[] as Need[], [] as Need[]];
+    const online: Need[] = [];
+    const unclear: Need[] = [];
     for await (const page of rowPages(ctx, needs, { batchOnly: true })) {
       for (const read of page) {
-        const stat = read.needsOpen ? undefined : read.row?.stat;
+        const stat = read.rowOrNull?.stat;
         if (stat?.offlineBlocks === 0) online.push(read.item);
         else if (stat?.onlineBlocks !== 0) unclear.push(read.item);
       }

@@ -7,7 +7,6 @@
 import type { Ledger } from '../state/ledger.js';
 import { LEDGER_PARTS, decodeLedger, ledgerEntries, ledgerXattrsIn } from '../state/ledger.js';
 import type { LedgerEntry } from '../state/ledger_dirs.js';
-import { ignoreUnlessFatal } from '../stop.js';
 import { readRows } from '../volume/row_pages.js';
 import type { Context } from './context.js';
 
@@ -25,14 +24,7 @@ AsyncGenerator<WalkedLedger, void, undefined> {
   for await (const read of readRows(ctx, entries, LEDGER_PARTS)) {
     ctx.stop.check();
     const { id, ino } = read.item;
-    const walked: WalkedLedger = { id, ino, ledger: null, isPadded: false };
-    try {
-      const { row } = read;
-      walked.ledger = row && decodeLedger(id, ledgerXattrsIn(row));
-      walked.isPadded = row !== null && row.posix.size > 0;
-    } catch (e) {
-      ignoreUnlessFatal(e);
-    }
-    yield walked;
+    const ledger = read.tryJudge((row) => decodeLedger(id, ledgerXattrsIn(row)));
+    yield { id, ino, ledger, isPadded: ledger !== null && read.row?.posix.size !== 0 };
   }
 }

@@ -77,6 +77,22 @@ export class Read<T = unknown> {
     throw result === undefined ? errnoError('ESTALE', `inode ${this.ino} has to be opened`)
       : result.error;
   }
+
+  /** Null also if the inode has to be opened, or cannot be read. */
+  get rowOrNull(): Row | null {
+    return this.result instanceof Row ? this.result : null;
+  }
+
+  /** For a caller that leaves errors to another step. @returns null after one, or without a row */
+  tryJudge<R>(judge: (row: Row) => R): R | null {
+    try {
+      const row = this.rowOrNull;
+      return row && judge(row);
+    } catch (e) {
+      ignoreUnlessFatal(e);
+      return null;
+    }
+  }
 }
 
 /** @returns null when the inode does not exist */

@@ -62,15 +62,11 @@ export const pathReader: DirectoryReader = {
  */
 export function batchReader(ctx: Context, volume: MountedVolume,
   viewOf?: (row: InodeRow) => NamedFile['view']): DirectoryReader {
-  const attributesIn = (row: InodeRow | null, { ino, dirIno, name }: Listed): Attributes | null => {
+  const attributesIn = (row: InodeRow, { ino, dirIno, name }: Listed): Attributes | null => {
     // In a large directory, a file can be renamed long before its turn.
-    if (!row?.links.some((link) => link.dirIno === dirIno && link.name.equals(name))) return null;
+    if (!row.links.some((link) => link.dirIno === dirIno && link.name.equals(name))) return null;
     const { size, nlink } = row.posix;
-    try {
-      return { type: 'file', dev: volume.root.dev, ino, size, nlink, view: viewOf?.(row) };
-    } catch {
-      return null;
-    }
+    return { type: 'file', dev: volume.root.dev, ino, size, nlink, view: viewOf?.(row) };
   };
 
   return {
@@ -82,8 +78,7 @@ export function batchReader(ctx: Context, volume: MountedVolume,
 
     async *describe(files) {
       for await (const page of rowPages(ctx, files, { batchOnly: true })) {
-        yield page.map((read) =>
-          [read.item, read.needsOpen ? null : attributesIn(read.row, read.item)]);
+        yield page.map((read) => [read.item, read.tryJudge((row) => attributesIn(row, read.item))]);
       }
     },
   };
