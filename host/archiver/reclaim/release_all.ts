@@ -92,23 +92,16 @@ class Releases<F extends { ino: bigint }> {
   /** @returns the files for which only hash and targets remain to be checked */
   private async judgeAll(page: readonly Read<F>[]): Promise<Small<F>[]> {
     const { ctx, evidence, toOpen } = this;
-    const seen: { file: F; row: Row; view: FileView }[] = [];
-    for (const read of page) {
-      const row = read.needsOpen ? null : read.row;
-      const view = row && this.viewOf(row);
-      if (row === null || view === null) toOpen.add(read.item);
-      else seen.push({ file: read.item, row, view });
-    }
+    const views = page.map((read) => read.tryJudge((row) => this.viewOf(row)));
+    const ledgers = await loadFacts(ctx, views.filter((view) => view !== null), evidence.ledgers);
 
-    const ledgers = await loadFacts(ctx, seen.map(({ view }) => view), evidence.ledgers);
     const due: Small<F>[] = [];
-    for (const { file, row, view } of seen) {
-      const [{ ino }, bytes] = [row, allocatedIn(row)];
-      const result = this.verdictOn(view, bytes, ledgers);
-      const unit = result === null ? wholeUnit(ctx, view, bytes) : null;
-      if (result) this.onDone(file, result);
-      else if (unit === null || unit.length !== row.data?.length) toOpen.add(file);
-      else due.push({ ino, file, row, view, unit, segments: [unit], seq: row.stat.metaSeq });
+    for (const [i, read] of page.entries()) {
+      const view = views[i];
+      const verdict = view && read.tryJudge((row) => this.verdictOn(read.item, row, view, ledgers));
+      if (!verdict) toOpen.add(read.item);
+      else if ('outcome' in verdict) this.onDone(read.item, verdict);
+      else due.push(verdict);
     }
     return due;
   }
@@ -116,22 +109,20 @@ class Releases<F extends { ino: bigint }> {
   /** @returns null if the inode has to be opened */
   private viewOf(row: Row): FileView | null {
     if ((row.data === null && row.stat.onlineBlocks > 0) || row.xattrs.has(CONFLICT)) return null;
-    try {
-      return inspectRow(this.ctx, row);
-    } catch {
-      return null;
-    }
+    return inspectRow(this.ctx, row);
   }
 
-  /** As `judge`. @returns undefined if a ledger cannot be read */
-  private verdictOn(view: FileView, bytes: number, ledgers: Ledgers):
-  ReleaseResult | null | undefined {
-    if (this.isWaitedFor(view.ino)) return BEING_WRITTEN;
-    try {
-      return judge(this.ctx, view, bytes, ledgers, this.options.impatient !== undefined);
-    } catch {
-      return undefined;
-    }
+  /** @returns null if the inode has to be opened */
+  private verdictOn(file: F, row: Row, view: FileView, ledgers: Ledgers):
+  ReleaseResult | Small<F> | null {
+    if (this.isWaitedFor(row.ino)) return BEING_WRITTEN;
+    const bytes = allocatedIn(row);
+    const result = judge(this.ctx, view, bytes, ledgers, this.options.impatient !== undefined);
+    if (result !== null) return result;
+
+    const unit = wholeUnit(this.ctx, view, bytes);
+    if (unit === null || unit.length !== row.data?.length) return null;
+    return { ino: row.ino, file, row, view, unit, segments: [unit], seq: row.stat.metaSeq };
   }
 
   private async loadEvidence(due: readonly Small<F>[]): ReturnType<Evidence['load']> {
