@@ -18,7 +18,7 @@ import { QUEUED } from '../state/record.js';
 import { readRescan } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { changeAll } from '../volume/change_all.js';
+import { recordAll } from '../volume/change_all.js';
 import { STAGE_REQUESTED } from '../volume/gateway.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import { spareBytesOf } from './request_room.js';
@@ -52,9 +52,8 @@ export class NeverReleased {
 
     const value = encodeJson({ since: ctx.now(), rule: true });
     const set = [{ name: QUEUED, value, create: true }];
-    await changeAll(ctx, chosen.map(({ view: { ino, stat } }) =>
-      ({ ino, dataVersion: stat.dataVersion, keepCtime: true, set })),
-    { batch: (calls, some) => calls.record(some), single: () => Promise.resolve() });
+    await recordAll(ctx, chosen.map(({ view: { ino, stat } }) =>
+      ({ ino, dataVersion: stat.dataVersion, keepCtime: true, set })));
     return chosen;
   }
 

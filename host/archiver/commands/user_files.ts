@@ -26,7 +26,7 @@ import {
 } from '../state/file_pins.js';
 import { addRequest, isRequestXattr, requestEdit } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
-import { ignoreUnlessFatal, isFatal } from '../stop.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { userError } from '../users/call.js';
 import type { Subject } from '../users/permissions.js';
@@ -290,15 +290,12 @@ export class UserFiles {
 
   /** Sets the result of each inode. */
   private each(inos: Iterable<bigint>, access: Access, step: Step): Promise<void> {
-    const judge = async (row: Row): Promise<Verdict | null> =>
-      (await access.allows(row) ? step.judge(row) : { result: { reason: access.denied } });
-
     return editInBatches(this.ctx, this.stop, new Set(inos), {
       options: step.options,
       judge: async (row, ino) => {
-        // The single calls report an error.
-        const verdict = await judge(row).catch(ignoreUnlessFatal);
-        if (!verdict) return 'open';
+        const verdict: Verdict | null =
+          await access.allows(row) ? step.judge(row) : { result: { reason: access.denied } };
+        if (verdict === null) return 'open';
 
         const { result, edit } = verdict;
         if (edit) return { edit, onBatched: () => { this.setResult(ino, result); } };

@@ -17,7 +17,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CHARGE_LOG_PREFIX, CHARGE_PREFIX } from '../state/charge_names.js';
 import { ACCOUNT_KINDS, chargeName } from '../state/quota_accounts.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { changeAll, editOpen } from '../volume/change_all.js';
+import { editOpen, recordAll } from '../volume/change_all.js';
 import type { Row } from '../volume/row.js';
 import { rowOf } from '../volume/row.js';
 import type { Read, RowDeps } from '../volume/row_pages.js';
@@ -170,9 +170,5 @@ export async function chargePage(d: RowDeps, page: readonly Read[],
     else changes.push({ ...edit, ...row.expected });
   }
 
-  await changeAll(d, changes, {
-    batch: (calls, some) => calls.record(some),
-    onBatched: ({ ino }) => { onCharged(ino, true); },
-    single: () => Promise.resolve(),
-  });
+  await recordAll(d, changes, ({ ino }) => { onCharged(ino, true); });
 }

@@ -10,6 +10,7 @@
 import { FAILED } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { failureFrom } from '../store/inspect.js';
+import { recordAll } from '../volume/change_all.js';
 import type { Row } from '../volume/row.js';
 import { rowPages } from '../volume/row_pages.js';
 import type { XattrChange } from '../volume/volume.js';
@@ -32,7 +33,6 @@ function removalOf(row: Row): XattrChange | null {
 /** @param inos marked files for which a stage has just ended */
 export async function clearStageFailures(ctx: Context, inos: readonly bigint[]): Promise<void> {
   for await (const page of rowPages(ctx, inos, MARK_PARTS)) {
-    const removals = page.flatMap((read) => read.tryJudge(removalOf) ?? []);
-    if (removals.length > 0) await ctx.volume.batch?.record(removals);
+    await recordAll(ctx, page.flatMap((read) => read.tryJudge(removalOf) ?? []));
   }
 }

@@ -7,7 +7,7 @@
  */
 import { forEachLimit } from '../../util/async.js';
 import type { Stop } from '../stop.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Row, RowParts } from './row.js';
 import { rowOf } from './row.js';
 import type { Item, Items, Read, ReadOptions, RowDeps } from './row_pages.js';
@@ -20,7 +20,7 @@ export interface Executors<T> {
   /** A batch call has made the change. */
   onBatched?(change: T): void;
   /** Opens the inode, reads its row, and judges it again. An error ends `changeAll`. */
-  single(change: T): Promise<void>;
+  single?: (change: T) => Promise<void>;
 }
 
 /** All batch calls come first, in inode order, because single calls can take hours. */
@@ -38,7 +38,13 @@ export async function changeAll<T extends { ino: bigint }>({ volume, tuning }: R
     }
   }
 
-  await forEachLimit(refused, tuning.fileParallel, (change) => executors.single(change));
+  if (executors.single) await forEachLimit(refused, tuning.fileParallel, executors.single);
+}
+
+/** For changes that single calls cannot make. Those that are refused are not made. */
+export function recordAll(d: RowDeps, changes: readonly XattrChange[],
+  onBatched = (_: XattrChange): void => undefined): Promise<void> {
+  return changeAll(d, changes, { batch: (calls, some) => calls.record(some), onBatched });
 }
 
 /** Hidden xattrs only. */
@@ -54,79 +60,75 @@ Promise<boolean> {
   return true;
 }
 
+/** What to do with a row: an edit, nothing, or the single calls. */
+export type RowVerdict = { edit: XattrEdit; onBatched?(): void } | null | 'open';
+
+interface PageEditor<T> {
+  /** After an error the inode is left to `single`, which reports it. */
+  judge(row: Row, item: T): RowVerdict | Promise<RowVerdict>;
+  /** For every inode that has no row, or that a batch call has refused to change. */
+  single(ino: bigint, item: T): Promise<void>;
+}
+
+async function editPage<T>(d: RowDeps, page: readonly Read<T>[], editor: PageEditor<T>):
+Promise<void> {
+  const changes = [];
+  const others: Read<T>[] = [];
+  for (const read of page) {
+    const { ino, item, rowOrNull: row } = read;
+    try {
+      const verdict = row && await editor.judge(row, item);
+      if (row === null || verdict === 'open') others.push(read);
+      else if (verdict !== null) changes.push({ ino, item, verdict, expected: row.expected });
+    } catch (e) {
+      ignoreUnlessFatal(e);
+      others.push(read);
+    }
+  }
+
+  const single = ({ ino, item }: { ino: bigint; item: T }): Promise<void> =>
+    editor.single(ino, item);
+  await changeAll(d, changes, {
+    batch: (calls, some) => calls.record(some.map((c) => ({ ...c.verdict.edit, ...c.expected }))),
+    onBatched: ({ verdict }) => verdict.onBatched?.(),
+    single,
+  });
+  await forEachLimit(others, d.tuning.fileParallel, single);
+}
+
 export interface Editor<T> {
   /** What `judge` needs, as given to the reader. */
   parts: RowParts;
   /** It can run twice for an inode. @returns null to leave the inode as it is */
-  judge(row: Row, item: T): XattrEdit | null;
+  judge(row: Row): XattrEdit | null;
   /** For an error of one inode that is not fatal. Without it, the error ends `editAll`. */
   onError?(item: T, error: unknown): Promise<void> | void;
 }
 
-/** `changeAll` for a rule that changes only xattrs. It skips inodes that do not exist. */
-export async function editAll<T>(d: RowDeps, page: readonly Read<T>[], editor: Editor<T>):
-Promise<void> {
-  const fail = async (item: T, e: unknown): Promise<void> => {
-    if (isFatal(e) || editor.onError === undefined) throw e;
-    await editor.onError(item, e);
+/** Applies a rule that changes only xattrs. It skips inodes that do not exist. */
+export function editAll<T>(d: RowDeps, page: readonly Read<T>[], editor: Editor<T>): Promise<void> {
+  const editInode = async (file: Inode): Promise<void> => {
+    await editOpen(file, editor.judge(await rowOf(d.volume, file, editor.parts)) ?? {});
   };
-
-  const changes: { ino: bigint; item: T; change: XattrChange }[] = [];
-  for (const read of page) {
-    try {
-      const { ino, item, row } = read;
-      const edit = row && editor.judge(row, item);
-      if (row && edit) changes.push({ ino, item, change: { ...edit, ...row.expected } });
-    } catch (e) {
-      await fail(read.item, e);
-    }
-  }
-
-  await changeAll(d, changes, {
-    batch: (calls, some) => calls.record(some.map(({ change }) => change)),
-    single: async ({ ino, item }) => {
-      await withOpen(d.volume, ino, async (file) => {
-        const edit = editor.judge(await rowOf(d.volume, file, editor.parts), item);
-        if (edit !== null) await editOpen(file, edit);
-      }).catch((e: unknown) => fail(item, e));
+  return editPage(d, page, {
+    judge(row) {
+      const edit = editor.judge(row);
+      return edit && { edit };
+    },
+    async single(ino, item) {
+      await withOpen(d.volume, ino, editInode).catch((e: unknown) => {
+        if (isFatal(e) || editor.onError === undefined) throw e;
+        return editor.onError(item, e);
+      });
     },
   });
 }
 
-/** What to do with a row: an edit, nothing, or the single calls. */
-export type RowVerdict = { edit: XattrEdit; onBatched?(): void } | null | 'open';
-
-export interface BatchEditor<T> {
-  options?: ReadOptions | undefined;
-  /** Gets only the rows of batch calls. */
-  judge(row: Row, item: T): RowVerdict | Promise<RowVerdict>;
-  /** For every inode that a batch call has not described, or has refused to change. */
-  single(ino: bigint, item: T): Promise<void>;
-}
-
 /** Reads and edits inodes whose single calls must work under a lease, or in a certain order. */
 export async function editInBatches<T extends Item>(d: RowDeps, stop: Stop, items: Items<T>,
-  editor: BatchEditor<T>): Promise<void> {
-  const single = ({ ino, item }: { ino: bigint; item: T }): Promise<void> =>
-    editor.single(ino, item);
-
+  editor: PageEditor<T> & { options?: ReadOptions | undefined }): Promise<void> {
   for await (const page of rowPages(d, items, { ...editor.options, batchOnly: true })) {
     stop.check();
-    const changes = [];
-    const others: Read<T>[] = [];
-    for (const read of page) {
-      const { ino, item } = read;
-      const row = read.needsOpen ? null : read.row;
-      const verdict = row && await editor.judge(row, item);
-      if (row === null || verdict === 'open') others.push(read);
-      else if (verdict !== null) changes.push({ ino, item, verdict, expected: row.expected });
-    }
-
-    await changeAll(d, changes, {
-      batch: (calls, some) => calls.record(some.map((c) => ({ ...c.verdict.edit, ...c.expected }))),
-      onBatched: ({ verdict }) => verdict.onBatched?.(),
-      single,
-    });
-    await forEachLimit(others, d.tuning.fileParallel, single);
+    await editPage(d, page, editor);
   }
 }
