@@ -32,7 +32,7 @@ import { mayRelease } from '../store/trial_volume.js';
 import type { XattrEdit } from '../volume/change_all.js';
 import { editInBatches } from '../volume/change_all.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, decodeFlags } from '../volume/gateway.js';
-import type { Row } from '../volume/row.js';
+import type { XattrRow } from '../volume/row.js';
 import { withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
 import type { PinAmount } from './pin_inheritance.js';
@@ -60,7 +60,7 @@ const limitText = (uid: number): string =>
   (uid === 0 ? 'release.high' : "a limit in the policy's users section");
 
 /** Whether a pinned file that was offline still lacks its stage request. */
-function needsRequest(row: Row, uid: number): boolean {
+function needsRequest(row: XattrRow, uid: number): boolean {
   const flags = decodeFlags(row.xattr(SAM_FLAGS));
   const hasFailed = (flags & STAGE_FAILED) !== 0n && !row.xattrs.has(NO_ROOM);
   return (flags & STAGE_REQUESTED) === 0n && !hasFailed && row.xattrs.has(pinName(uid));

@@ -12,10 +12,11 @@ import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { XattrEdit } from '../volume/change_all.js';
+import { editOpen } from '../volume/change_all.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, changedFlags, decodeFlags }
   from '../volume/gateway.js';
-import type { Row } from '../volume/row.js';
-import { NO_STAT, rowOf } from '../volume/row.js';
+import type { Row, XattrRow } from '../volume/row.js';
+import { xattrRowOf } from '../volume/row.js';
 import type { Inode, InodeStat } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
@@ -50,10 +51,9 @@ export const isRequestXattr = (name: string): boolean =>
   name === SAM_FLAGS || name === QUEUED || name.startsWith(REQUEST);
 
 /** A row for the functions below that need no attributes. */
-export const requestRowOf = (file: Inode): Promise<Row> =>
-  rowOf(null, file, { xattrs: isRequestXattr }, NO_STAT);
+export const requestRowOf = (file: Inode): Promise<XattrRow> => xattrRowOf(file, isRequestXattr);
 
-export function isRequestedIn(row: Row): boolean {
+export function isRequestedIn(row: XattrRow): boolean {
   return (decodeFlags(row.xattr(SAM_FLAGS)) & STAGE_REQUESTED) !== 0n;
 }
 
@@ -83,12 +83,8 @@ function uidsIn(names: readonly string[]): number[] {
     .map((name) => Number(name.slice(REQUEST.length))).filter(Number.isSafeInteger);
 }
 
-async function storedUids(file: Inode): Promise<number[]> {
-  return uidsIn(await file.hiddenXattrNames());
-}
-
 /** The pending requests for a file. */
-export function requestsIn(row: Row): StageRequest[] {
+export function requestsIn(row: XattrRow): StageRequest[] {
   if (!isRequestedIn(row)) return [];
   const requests = uidsIn(row.names('hidden'))
     .map((uid) => ({ uid, since: sinceOf(row.xattr(requestName(uid))) }));
@@ -126,44 +122,47 @@ export async function readUnread(file: Inode): Promise<Unread | null> {
   return mark && unreadFrom(mark, await file.stat());
 }
 
-/** The xattrs of earlier requests that a new request removes, and those that must then exist. */
-function requestNames(row: Row, uid: number, since: number): { stale: string[]; wanted: string[] } {
-  const stored = uidsIn(row.names('hidden')).map(requestName);
-  if (isRequestedIn(row)) {
-    const uids = stored.length === 0 && uid !== 0 ? [0, uid] : [uid];
-    return { stale: [], wanted: uids.map(requestName) };
-  }
-
-  // A recent one may belong to a request that is about to set the flag.
-  const stale = stored.filter((name) => since - (sinceOf(row.xattr(name)) ?? 0) > MINUTE_MS);
-  return { stale, wanted: [requestName(uid)] };
-}
-
-export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {
-  const { stale, wanted } = requestNames(await requestRowOf(file), uid, since);
-  const value = encodeJson({ since });
-  for (const name of stale) await file.removeXattr(name);
-  for (const name of wanted) await file.setXattr(name, value, 'create');
-  await changeFlags(file, STAGE_REQUESTED, STAGE_FAILED);
-  await file.setXattr(QUEUED, value, 'create');
-}
-
-/** `addRequest` as one conditional change. @returns null if there is nothing to change */
-export function requestEdit(row: Row, uid: number, since: number): XattrEdit | null {
-  const { stale, wanted } = requestNames(row, uid, since);
-  const value = encodeJson({ since });
-  const created = [...wanted, QUEUED]
-    .filter((name) => stale.includes(name) || !row.xattrs.has(name))
-    .map((name) => ({ name, value, create: false }));
-
-  const set = [...created, ...flagsXattrs(row, STAGE_REQUESTED, STAGE_FAILED)];
-  return set.length === 0 ? null : { set, remove: stale.filter((name) => !wanted.includes(name)) };
-}
+type Edit = Required<XattrEdit>;
 
 /** `changeFlags` as part of an edit. */
-function flagsXattrs(row: Row, set: bigint, clear: bigint): Required<XattrEdit>['set'] {
+function flagsXattrs(row: XattrRow, set: bigint, clear: bigint): Edit['set'] {
   const value = changedFlags(row.xattr(SAM_FLAGS), set, clear);
   return value === null ? [] : [{ name: SAM_FLAGS, value, create: false }];
+}
+
+const sinceXattrs = (names: readonly string[], since: number): Edit['set'] =>
+  names.map((name) => ({ name, value: encodeJson({ since }), create: false }));
+
+/** The first half of a request: the user's xattr, in place of those of earlier requests. */
+function requesterEdit(row: XattrRow, uid: number, since: number): Edit {
+  const stored = uidsIn(row.names('hidden')).map(requestName);
+  const hasRootRequest = isRequestedIn(row) && stored.length === 0 && uid !== 0;
+  const wanted = (hasRootRequest ? [0, uid] : [uid]).map(requestName);
+
+  // A recent one may belong to a request that is about to set the flag.
+  const stale = isRequestedIn(row) ? []
+    : stored.filter((name) => since - (sinceOf(row.xattr(name)) ?? 0) > MINUTE_MS);
+  const lacking = wanted.filter((name) => stale.includes(name) || !stored.includes(name));
+  return { set: sinceXattrs(lacking, since), remove: stale.filter((n) => !wanted.includes(n)) };
+}
+
+/** The second half, which makes the file's requests count. */
+function pendingXattrs(row: XattrRow, since: number): Edit['set'] {
+  const queued = sinceXattrs(row.xattrs.has(QUEUED) ? [] : [QUEUED], since);
+  return [...flagsXattrs(row, STAGE_REQUESTED, STAGE_FAILED), ...queued];
+}
+
+/** A request as one conditional change. @returns null if there is nothing to change */
+export function requestEdit(row: XattrRow, uid: number, since: number): XattrEdit | null {
+  const own = requesterEdit(row, uid, since);
+  const set = [...own.set, ...pendingXattrs(row, since)];
+  return set.length === 0 ? null : { set, remove: own.remove };
+}
+
+/** A request with single calls. A withdrawal can clear the flag during the first half. */
+export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {
+  await editOpen(file, requesterEdit(await requestRowOf(file), uid, since));
+  await editOpen(file, { set: pendingXattrs(await requestRowOf(file), since) });
 }
 
 /** For a file whose requests have been served, or have failed. */
@@ -174,37 +173,37 @@ export async function removeRequests(file: Inode): Promise<void> {
 }
 
 /** @param uid null for all users @returns the xattrs of that user, and whether they are pending */
-function ownRequests(row: Row, uid: number | null): { own: string[]; wasPending: boolean } {
+function ownRequests(row: XattrRow, uid: number | null): { own: string[]; wasPending: boolean } {
   const isOwn = (each: number): boolean => each === (uid ?? each);
   return { own: uidsIn(row.names('hidden')).filter(isOwn).map(requestName),
     wasPending: requestsIn(row).some((request) => isOwn(request.uid)) };
 }
 
-/**
- * Changes nothing in a file that the user has not requested.
- * @param uid null for all users
- * @returns whether there was such a request
- */
-export async function withdrawRequest(file: Inode, uid: number | null): Promise<boolean> {
-  const { own, wasPending } = ownRequests(await requestRowOf(file), uid);
-  for (const name of own) await file.removeXattr(name);
-  if (!wasPending || (await storedUids(file)).length > 0) return wasPending;
-
-  await changeFlags(file, 0n, STAGE_REQUESTED);
-  await file.removeXattr(QUEUED);
-  if ((await storedUids(file)).length > 0) await changeFlags(file, STAGE_REQUESTED, 0n);
-  return true;
+/** Removes these xattrs of a pending request, and the flag with the last one. */
+function withdrawalEdit(row: XattrRow, own: readonly string[]): XattrEdit {
+  if (own.length < uidsIn(row.names('hidden')).length) return { remove: own };
+  return { set: flagsXattrs(row, 0n, STAGE_REQUESTED),
+    remove: [...own, QUEUED].filter((name) => row.xattrs.has(name)) };
 }
 
-/** `withdrawRequest` as one conditional change. @returns null if there is nothing to change */
-export function withdrawalIn(row: Row, uid: number | null):
+/** A withdrawal as one conditional change. @returns null if the user has not requested the file */
+export function withdrawalIn(row: XattrRow, uid: number | null):
 { edit: XattrEdit; wasPending: boolean } | null {
   const { own, wasPending } = ownRequests(row, uid);
   if (!wasPending && own.length === 0) return null;
+  return { edit: wasPending ? withdrawalEdit(row, own) : { remove: own }, wasPending };
+}
 
-  const hasOthers = own.length < uidsIn(row.names('hidden')).length;
-  const edit = !wasPending || hasOthers ? { remove: own }
-    : { set: flagsXattrs(row, 0n, STAGE_REQUESTED),
-      remove: [...own, QUEUED].filter((name) => row.xattrs.has(name)) };
-  return { edit, wasPending };
+/** A withdrawal with single calls. @returns whether there was such a request */
+export async function withdrawRequest(file: Inode, uid: number | null): Promise<boolean> {
+  const { own, wasPending } = ownRequests(await requestRowOf(file), uid);
+  await editOpen(file, { remove: own });
+  if (!wasPending) return false;
+
+  // Other users can add and withdraw their requests between these calls.
+  const edit = withdrawalEdit(await requestRowOf(file), []);
+  await editOpen(file, edit);
+  const mustRestore = edit.set !== undefined && uidsIn(await file.hiddenXattrNames()).length > 0;
+  if (mustRestore) await changeFlags(file, STAGE_REQUESTED, 0n);
+  return true;
 }
