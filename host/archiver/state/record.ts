@@ -205,24 +205,30 @@ NonNullable<XattrChange['set']> {
     .filter((s) => !names.includes(referenceName(s.container))).map(referenceOf);
 }
 
+/** Leaves existing xattrs as they are. @returns whether the last one is new */
+async function createAll(file: Inode, xattrs: NonNullable<XattrChange['set']>): Promise<boolean> {
+  let isNew = false;
+  for (const { name, value } of xattrs) isNew = await file.setXattr(name, value, 'create');
+  return isNew;
+}
+
 /** Sets `lackingReferences`. @returns whether there are any */
 export async function setReferences(file: Inode, records: readonly FileRecord[],
   names: readonly string[] = []): Promise<boolean> {
   const lacking = lackingReferences(records, names);
-  for (const { name, value } of lacking) await file.setXattr(name, value, 'create');
+  await createAll(file, lacking);
   return lacking.length > 0;
 }
 
-/** What `createRecord` sets in a file without these references, in its order. */
+/** The references, then the record. */
 export function xattrsOfRecord(record: FileRecord): NonNullable<XattrChange['set']> {
   return [...record.segments.map(referenceOf),
     { name: recordName(record), value: encodeRecord(record), create: true }];
 }
 
-/** Sets the references, then the record. @returns false when that record exists already */
-export async function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
-  await setReferences(file, [record]);
-  return file.setXattr(recordName(record), encodeRecord(record), 'create');
+/** @returns false when that record exists already */
+export function createRecord(file: Inode, record: FileRecord): Promise<boolean> {
+  return createAll(file, xattrsOfRecord(record));
 }
 
 /** @param others the records that stay; a resolved conflict leaves two with the same containers */
