@@ -7,7 +7,7 @@
  *     unless a purge has deleted all its objects
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
-import type { Ledger } from '../state/ledger.js';
+import type { Copy, Ledger } from '../state/ledger.js';
 import {
   CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, isRetained, isSameObject, ledgerPath,
   ledgerXattrsIn, markExpired, objectName, readLedgerOf,
@@ -57,41 +57,49 @@ export function factsOf(d: ImportDeps, id: bigint, line: InodeLine): Facts {
   return { theirs, xattrs };
 }
 
+type Correction = (file: Inode) => Promise<unknown>;
+
 /** Retires the copies that the other volume's purge has deleted, or has begun to delete. */
-async function retirePurged(d: ImportDeps, file: Inode, own: Ledger, theirs: Ledger):
-Promise<void> {
-  const since = nowMs(d.clock);
-  for (const copy of own.copies.filter((each) => hasPurgedMember(theirs, each))) {
-    const isKept = isRetained(theirs) && theirs.copies.some((each) => isSameObject(each, copy));
-    if (!isKept) await file.setXattr(objectName('old', copy), encodeJson({ since }), 'create');
-  }
+function retirementsOf(own: Ledger, theirs: Ledger, since: number): Correction[] {
+  const isKept = (copy: Copy): boolean =>
+    isRetained(theirs) && theirs.copies.some((each) => isSameObject(each, copy));
+  const steps = own.copies.filter((copy) => hasPurgedMember(theirs, copy) && !isKept(copy))
+    .map((copy): Correction => (file) =>
+      file.setXattr(objectName('old', copy), encodeJson({ since }), 'create'));
 
   const isErased = !isRetained(theirs) && theirs.copies.length === 0;
-  if (isErased && own.dead?.needed !== true) await markExpired(file, since);
+  if (isErased && own.dead?.needed !== true) steps.push((file) => markExpired(file, since));
+  return steps;
 }
 
-/** Whether `addFacts` certainly has nothing to do in a ledger with this row. */
+/** What remains to be changed in a ledger that has the other volume's xattrs, in this order. */
+function correctionsOf(own: Ledger, theirs: Ledger, since: number): Correction[] {
+  const { uploads, copies, old, dead } = own;
+  const steps: Correction[] = [];
+  // The other volume may have restored files from the container since this one marked it.
+  if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
+    steps.push((file) => file.setXattr(DEAD, encodeJson({ since })));
+  }
+  if (theirs.purged !== undefined) steps.push(...retirementsOf(own, theirs, since));
+  for (const upload of uploads) {
+    const isDecided = [...copies, ...old].some((o) =>
+      o.target === upload.target && o.key === upload.key);
+    if (isDecided) steps.push((file) => file.removeXattr(objectName('put', upload)));
+  }
+  return steps;
+}
+
+/** Whether `addFacts` has nothing to do in a ledger with this row. */
 export function hasFacts(row: Row, { theirs, xattrs }: Facts): boolean {
-  const { dead, uploads } = decodeLedger(theirs.id, ledgerXattrsIn(row));
-  return dead === null && uploads.length === 0 && theirs.purged === undefined &&
-    [...xattrs.keys()].every((name) => row.xattrs.has(name));
+  return [...xattrs.keys()].every((name) => row.xattrs.has(name)) &&
+    correctionsOf(decodeLedger(theirs.id, ledgerXattrsIn(row)), theirs, 0).length === 0;
 }
 
 export async function addFacts(d: ImportDeps, file: Inode, { theirs, xattrs }: Facts):
 Promise<void> {
   for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
   const own = await readLedgerOf(file, theirs.id);
-  const { uploads, copies, old, dead } = own;
-  // The other volume may have restored files from the container since this one marked it.
-  if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
-    await file.setXattr(DEAD, encodeJson({ since: nowMs(d.clock) }));
-  }
-  if (theirs.purged !== undefined) await retirePurged(d, file, own, theirs);
-  for (const upload of uploads) {
-    const isDecided = [...copies, ...old].some((o) =>
-      o.target === upload.target && o.key === upload.key);
-    if (isDecided) await file.removeXattr(objectName('put', upload));
-  }
+  for (const correct of correctionsOf(own, theirs, nowMs(d.clock))) await correct(file);
 }
 
 /** @returns whether the volume had no ledger for the container */
