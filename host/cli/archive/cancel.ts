@@ -5,7 +5,6 @@
 import type { MountedVolume } from '../../archiver.js';
 import { MESSAGE_INODES_MAX, cancelRequests, openVolumeAsUser } from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
-import { inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
@@ -15,7 +14,7 @@ import { userOption } from './queue.js';
 import { archiveCommand, isRoot, withArchive } from './session.js';
 
 async function* batchesOf(named: FileArguments, { root }: MountedVolume): AsyncGenerator<bigint[]> {
-  for await (const files of inBatches(named.files(root.dev), MESSAGE_INODES_MAX)) {
+  for await (const files of named.batches(root.dev, MESSAGE_INODES_MAX)) {
     yield files.map(({ ino }) => ino);
   }
 }

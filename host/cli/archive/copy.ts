@@ -3,7 +3,6 @@
  * for `after`, and writes a catalogue part with them. The steps and checks are the agent's.
  */
 import { FileCommands, pendingOnline } from '../../archiver.js';
-import { inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { batchReader } from './directory_reader.js';
 import { progressTotal } from './file_batches.js';
@@ -32,7 +31,7 @@ export const copyCommand = archiveCommand({
         const doneBytes = Math.max(stats.readBytes, stats.counters.copiedBytes);
         showBytes(progress, 'copying', doneBytes, totalBytes);
       }, () => FileCommands.run(ctx, async (commands) => {
-        for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
+        for await (const batch of named.batches(volume.root.dev, ctx.tuning.batchFiles)) {
           total += batch.length;
           exempt += await commands.copy(batch, (file, why) => { named.fail(file.path, why); });
         }

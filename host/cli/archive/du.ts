@@ -90,7 +90,7 @@ export const duCommand = archiveCommand({
     const overlaps = overlapping(rows.map(({ path }) => path));
     const total = new Sum();
     const d = { volume, tuning: DEFAULT_TUNING };
-    const found = mapRows(d, named.files(volume.root.dev), { batchOnly: true }, async (read) => ({
+    const found = mapRows(d, named.pages(volume.root.dev), { batchOnly: true }, async (read) => ({
       file: read.item, usage: await usageOf(read).catch((e: unknown) => {
         if (isFatal(e)) throw e;
         if (asScoutfsError(e).errno !== 'ENOENT') named.fail(read.item.path, messageOf(e));

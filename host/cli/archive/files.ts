@@ -97,6 +97,16 @@ export class FileArguments {
     for await (const page of this.pages(dev)) yield* page;
   }
 
+  /** `files` in batches of this size. Unlike `inBatches`, it costs no promise for each file. */
+  async *batches(dev: bigint, size: number): AsyncGenerator<NamedFile[], void, undefined> {
+    const waiting: NamedFile[] = [];
+    for await (const page of this.pages(dev)) {
+      waiting.push(...page);
+      while (waiting.length >= size) yield waiting.splice(0, size);
+    }
+    if (waiting.length > 0) yield waiting;
+  }
+
   /** `files`, many at a time. */
   async *pages(dev: bigint): AsyncGenerator<NamedFile[], void, undefined> {
     for (const [argument, path] of this.paths.map(encodePath).entries()) {

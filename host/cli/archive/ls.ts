@@ -169,7 +169,7 @@ export const lsCommand = archiveCommand({
     }
     return withArchive(args, io, (ctx, volume) => {
       const ledgers = new LedgerCache(ctx);
-      return list(args, io, named, mapRows(ctx, named.files(volume.root.dev), VIEW_PARTS, (read) =>
+      return list(args, io, named, mapRows(ctx, named.pages(volume.root.dev), VIEW_PARTS, (read) =>
         rootRow(ctx, ledgers, read).catch((e: unknown) => skipped(named, read.item, e))));
     }, { path: named.volumePath });
   },

@@ -62,7 +62,7 @@ export const releaseCommand = archiveCommand({
       await withProgress(io, (progress) => {
         showBytes(progress, 'releasing', counters.releasedBytes, totalBytes);
       }, () => FileCommands.run(ctx, async (commands) => {
-        for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
+        for await (const batch of named.batches(volume.root.dev, ctx.tuning.batchFiles)) {
           await commands.release(await staged.release(batch), (file, result) => {
             if ('reason' in result) named.fail(file.path, `not released: ${result.reason}`);
           });
