@@ -85,6 +85,8 @@ export class Requests {
   private readonly tape: TapeRequests;
   private readonly queue = new Map<bigint, Entry>();
   private readonly staging = new Set<bigint>();
+  /** Queued from a cursor's row, which can predate a `cancel` that was handled already. */
+  private readonly unconfirmed = new Set<bigint>();
   /** The requests that had no room since the last search began. */
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
@@ -197,6 +199,7 @@ export class Requests {
     const tried = new Set<bigint>();
     for (let isDone = false; !isDone;) {
       const { allotted } = await this.allot(shares);
+      await this.dropWithdrawn([...this.unconfirmed]);
       const due = allotted.filter((ino) =>
         !tried.has(ino) && (this.queue.get(ino)?.dueMs ?? Infinity) <= nowMs);
       for (const ino of due) tried.add(ino);
@@ -363,7 +366,13 @@ export class Requests {
       if (!absent.delete(ino) && shares.includes(shareOf(ino))) this.enqueue(ino);
     }
     // The search also lacks the requests that are not committed yet.
-    const flagged = [...absent].filter((ino) => queue.get(ino)?.facts?.isByRule !== true);
+    await this.dropWithdrawn([...absent]);
+  }
+
+  private async dropWithdrawn(inos: readonly bigint[]): Promise<void> {
+    const { ctx, queue } = this;
+    for (const ino of inos) this.unconfirmed.delete(ino);
+    const flagged = inos.filter((ino) => queue.get(ino)?.facts?.isByRule !== true);
     for await (const { ino, result: row } of readRows(ctx, flagged, FACT_PARTS)) {
       if (row === null || (row instanceof Row && !isRequestedIn(row))) queue.delete(ino);
     }
@@ -376,11 +385,17 @@ export class Requests {
   }
 
   private enqueue(ino: bigint, facts?: Facts): void {
-    const [entry, known] = [this.queue.get(ino), facts && { facts, user: facts.uid }];
+    const entry = this.queue.get(ino);
+    const known = facts && { facts, user: facts.uid };
     const batches = QUEUE_BATCHES_MAX + ((facts?.uid ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
-    if (entry !== undefined) Object.assign(entry, known);
-    else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) this.leftOut++;
-    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, ...known });
+    if (entry !== undefined) {
+      Object.assign(entry, known);
+    } else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) {
+      this.leftOut++;
+    } else {
+      this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, ...known });
+      if (facts !== undefined) this.unconfirmed.add(ino);
+    }
   }
 
   /** Ends the requests for a file that is online. */

@@ -1,11 +1,16 @@
 /** `archive queue` and `archive cancel`, on simulated mounts. */
 import t from 'tap';
+import { Pressure } from '../../../host/archiver/agent/pressure.js';
+import { Requests } from '../../../host/archiver/agent/requests.js';
+import { SeqTimes } from '../../../host/archiver/agent/seq_times.js';
 import { cancelRequests } from '../../../host/archiver/commands/cancel.js';
 import { listQueue } from '../../../host/archiver/commands/queue.js';
+import { StageService } from '../../../host/archiver/stage/stage.js';
 import { withdrawRequest } from '../../../host/archiver/state/stage_requests.js';
+import { VIEW_PARTS } from '../../../host/archiver/store/inspect.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { MESSAGE_INODES_MAX } from '../../../host/archiver/users/call.js';
-import { withOpen } from '../../../host/archiver/volume/row_pages.js';
+import { rowPages, withOpen } from '../../../host/archiver/volume/row_pages.js';
 import type { QueueListing } from '../../../host/observe/archive/queue.js';
 import { reasonText } from '../../../host/observe/archive/queue.js';
 import { errnoError } from '../../../host/observe/errors.js';
@@ -217,6 +222,27 @@ void t.test('the withdrawals of a cancel that was killed take effect', async (t)
   s.far.failing = null;
   await s.clock.advance(3 * MINUTE_MS);
   t.strictSame(s.offline('f'), ['f']);
+});
+
+void t.test('a row that a cursor has read before a cancel does not renew the request', async (t) => {
+  const { s } = await slowSite({ cancelled: 5000, kept: 5000 });
+  await request(s, ALICE, 'cancelled');
+  await request(s, BOB, 'kept');
+  await s.with(async (ctx) => {
+    const stager = new StageService(ctx);
+    const requests = new Requests(ctx, stager, new Pressure(ctx, new SeqTimes(ctx), stager));
+    // The next search for withdrawn requests is then a minute away.
+    const shares: number[] = [];
+    await requests.serve(shares);
+
+    const inos = ['cancelled', 'kept'].map((name) => s.mount.find(name).ino);
+    for await (const page of rowPages(ctx, inos, VIEW_PARTS)) {
+      t.equal(await cancelRequests(ctx, ALICE.uid, null), 1);
+      await requests.note(page, (_, e) => { throw e; });
+    }
+    await requests.serve(shares);
+  });
+  t.strictSame(s.offline('cancelled', 'kept'), ['cancelled']);
 });
 
 void t.test("a failed cancel does not turn a user's request into root's", async (t) => {
