@@ -212,3 +212,21 @@ void t.test('a pass stages a file that was released after the walk had read it',
 
   t.strictSame([await stagePlanned(s, files, undefined, 1), s.offline('a', 'b')], [[], []]);
 });
+
+for (const isRequest of [false, true]) {
+  void t.test(`${isRequest ? '--no-wait' : 'stage'} counts only its own work`, async (t) => {
+    const s = await start(['own', 'deleted', 'other'], [], 100);
+    const files = [await planned(s, 'own'), await planned(s, 'deleted')];
+    if (!isRequest) files.push(await planned(s, 'other'));
+    await stageAll(s, ['other']);
+    s.mount.unlink('deleted');
+
+    const total = await s.with(async (ctx) => {
+      const named = { failed: 0, fail(_: Buffer, why: string) { t.fail(why); } };
+      const job = new StageJob(named, stagingAsRoot(ctx, isRequest), Infinity);
+      await job.pass(Readable.from([files]));
+      return job.total;
+    });
+    t.strictSame(total, { files: 1, bytes: 100 });
+  });
+}

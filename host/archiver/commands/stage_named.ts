@@ -12,6 +12,7 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
 import { StageService, TOO_LARGE } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { bytesToStage, needsInRow, offlineBytesOf, offlineRecordIn } from '../stage/stage_plan.js';
@@ -336,7 +337,8 @@ Promise<OfflineFile[]> {
   await forEachLimit(files, STAGE_FILES_PARALLEL, async (offline) => {
     try {
       await using file = await ctx.volume.open(offline.ino);
-      if (file !== null) await addRequest(file, 0, ctx.now());
+      if (file === null) return;
+      await addRequest(file, 0, ctx.now());
       requested.push(offline);
     } catch (e) {
       if (isFatal(e)) throw e;
@@ -349,7 +351,10 @@ Promise<OfflineFile[]> {
 
 /** Root fetches the data itself, or with `isRequest` leaves that to the agents. */
 export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
-  const [stager, rows] = [new StageService(ctx), new RowLookup(ctx, RECORD_PARTS)];
+  // Another process can stage or delete a file after the walk has seen it offline.
+  const written = new InoBitmap();
+  const stager = new StageService(ctx, { onStaged: (ino) => { written.add(Number(ino)); } });
+  const rows = new RowLookup(ctx, RECORD_PARTS);
   return {
     parallel: ctx.tuning.callInodes,
     async view({ ino, view }) {
@@ -360,8 +365,11 @@ export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
     },
     batchFiles: ctx.tuning.batchFiles, windowBytes: stageWindowBytes(ctx.policy.targets),
     thaw: (segments) => thawAhead(ctx, stager.fetcher, segments),
-    stage: (files, job) => (isRequest ? requestStage(ctx, files, job.named)
-      : stageDirectly(ctx, stager, files, job)),
+    async stage(files, job) {
+      if (isRequest) return requestStage(ctx, files, job.named);
+      const online = await stageDirectly(ctx, stager, files, job);
+      return online.filter(({ ino }) => written.has(Number(ino)));
+    },
     ...!isRequest && { tapeStage: (job) => new TapeStage(ctx, stager, job) },
     fetchedBytes: () => ctx.stats.fetchedBytes,
   };

@@ -67,6 +67,13 @@ export type StageOptions = StagePurpose & Omit<FetchOptions, 'urgent'> & {
   isWanted?: (ino: bigint) => boolean;
 };
 
+interface ServiceOptions {
+  /** The process releases files again that it has staged. */
+  remembersLines?: boolean;
+  /** This service has brought a part of the file online. "done" does not show that. */
+  onStaged?: (ino: bigint) => void;
+}
+
 const DONE: StageResult = { outcome: 'done' };
 const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TEXT };
 const NO_METADATA_SPACE: StageResult =
@@ -95,9 +102,7 @@ export class StageService {
   private readonly recalls = new Set<bigint>();
   private readonly claims: FetchClaims;
 
-  /** @param options `remembersLines`: the process releases files again that it has staged */
-  constructor(private readonly ctx: Context,
-    private readonly options: { remembersLines?: boolean } = {}) {
+  constructor(private readonly ctx: Context, private readonly options: ServiceOptions = {}) {
     this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
     this.remote = new Remote(ctx, this.fetcher);
     this.pieces = new Pieces(ctx, this.fetcher, this.remote);
@@ -221,6 +226,7 @@ export class StageService {
     }
     stats.counters.stagedBytes += offlineBytes;
     stats.fetchedBytes += offlineBytes;
+    this.options.onStaged?.(ino);
     return DONE;
   }
 
@@ -289,7 +295,8 @@ export class StageService {
     const others: bigint[] = [];
     for await (const page of rowPages(ctx, inos, { batchOnly: true })) {
       for (const read of page) {
-        const planned = read.tryJudge((row) => needsInRow(tuning, row));
+        const planned =
+          read.tryJudge((row) => (row.posix.type === 'file' ? needsInRow(tuning, row) : []));
         plans.set(read.ino, planned ?? []);
         if (planned === null) others.push(read.ino);
       }
@@ -328,6 +335,7 @@ export class StageService {
     const { needs, zeros, gaps } =
       planStage(ctx.tuning, row, { record, isRecovered: own === null }, layout, around);
     if (mayPunch && gaps.length > 0 && await punchGaps(file, gaps, version)) {
+      this.options.onStaged?.(file.ino);
       return await this.planOpen(file, around, false);
     }
     if (zeros.length === 0) return needs;
@@ -337,6 +345,7 @@ export class StageService {
 
     await this.rememberLines(needs.slice(0, 1));
     await stageZeros(file, zeros, version);
+    this.options.onStaged?.(file.ino);
     return needs;
   }
 
@@ -383,6 +392,7 @@ export class StageService {
       ctx.stats.counters.stagedSegments += Math.sign(bytes);
       ctx.stats.counters.stagedBytes += bytes;
       this.lines.noteStaged(need.ino);
+      if (bytes > 0) this.options.onStaged?.(need.ino);
       results.set(need, DONE);
     };
     const settle = async (need: Need, staging: Promise<number>): Promise<void> => {
