@@ -21,7 +21,7 @@ import type { Usage } from '../quota/user_usage.js';
 import { LOCK_BEATS, loadUsage, saveUsage, usageUids, withUsageLock } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, decodePin, isPinName, pinName, pinXattr, readPin }
+import { PIN_REVOKED, isPinName, pinIn, pinName, pinXattr, readPin }
   from '../state/file_pins.js';
 import { NO_ROOM, addRequest, requestEdit, requestRowOf } from '../state/stage_requests.js';
 import { Stop, isFatal } from '../stop.js';
@@ -251,8 +251,7 @@ class Review {
   private change(files: readonly PinnedFile[], judge: PinJudge): Promise<void> {
     return editInBatches(this.ctx, this.ctx.stop, files, {
       judge(row, pinned) {
-        const value = row.xattr(pinName(pinned.pin.uid));
-        const edit = judge(value && decodePin(pinned.pin.uid, value), pinned);
+        const edit = judge(pinIn(row, pinned.pin.uid), pinned);
         return edit && { edit };
       },
       single: (ino, pinned) => this.withFile(ino, (file) => editPin(file, pinned, judge)),

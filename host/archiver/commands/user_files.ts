@@ -21,7 +21,7 @@ import { NO_USAGE, loadUsage, saveUsage, sumOf, usageUids, withUsageLock }
 import { BUSY_TEXT, despiteLease, isBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import {
-  PIN_REVOKED, endOfEntries, isPinName, pinEdit, pinName, pinsIn, pinsToRemove, readPin, unexpired,
+  PIN_REVOKED, endOfEntries, isPinName, pinEdit, pinIn, pinsIn, pinsToRemove, readPin, unexpired,
   writePin,
 } from '../state/file_pins.js';
 import { addRequest, isRequestXattr, requestEdit } from '../state/stage_requests.js';
@@ -175,7 +175,7 @@ export class UserFiles {
     const { ctx, uid } = this;
     const files = new Set<bigint>();
     const hasPin = async (dir: Subject): Promise<boolean> =>
-      (dir instanceof Row ? dir.xattr(pinName(uid)) : await readPin(dir, uid)) !== null;
+      (dir instanceof Row ? pinIn(dir, uid) : await readPin(dir, uid)) !== null;
     const allows = async (file: Subject): Promise<boolean> =>
       this.owns(file) || (isDirectory(file) && (uid === 0 || await hasPin(file)));
 

@@ -5,7 +5,7 @@ import type { Capacity } from '../policy/users.js';
 import { usersOf } from '../policy/users.js';
 import { despiteLease, isBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, decodePin, pinName, unexpired } from '../state/file_pins.js';
+import { PIN_REVOKED, pinIn, pinName, unexpired } from '../state/file_pins.js';
 import { isRequestedIn, requestName } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
 import { ignoreUnlessFatal } from '../stop.js';
@@ -81,10 +81,10 @@ export function spaceIn(row: Row): Pick<PinnedFile, 'bytes' | 'isOffline'> {
 
 /** @returns null if the file or directory has no pin of this user */
 export function pinnedIn(ctx: Context, row: Row, uid: number): PinnedFile | null {
-  const [{ ino, posix }, value] = [row, row.xattr(pinName(uid))];
-  if (value === null) return null;
+  const pin = pinIn(row, uid);
+  if (pin === null) return null;
 
-  const pin = decodePin(uid, value);
+  const { ino, posix } = row;
   const longestMs = usersOf(ctx.policy)?.pinMs ?? Infinity;
   const applies = uid === posix.uid || posix.type === 'directory';
   return { ino, pin, ...spaceIn(row),

@@ -47,6 +47,11 @@ export function decodePin(uid: number, value: Buffer): FilePin {
   }
 }
 
+export function pinIn(row: XattrRow, uid: number): FilePin | null {
+  const value = row.xattr(pinName(uid));
+  return value && decodePin(uid, value);
+}
+
 export async function readPin(file: Inode, uid: number): Promise<FilePin | null> {
   const value = await file.getXattr(pinName(uid));
   return value && decodePin(uid, value);
@@ -87,12 +92,8 @@ export function pinsToRemove(names: readonly string[], uid: number): string[] {
 
 /** Root's pin and the owner's, even if expired. */
 export function pinsIn(row: XattrRow): FilePin[] {
-  const pins: FilePin[] = [];
-  for (const uid of row.posix.uid === 0 ? [0] : [0, row.posix.uid]) {
-    const value = row.xattr(pinName(uid));
-    if (value !== null) pins.push(decodePin(uid, value));
-  }
-  return pins;
+  const { uid } = row.posix;
+  return [pinIn(row, 0), uid === 0 ? null : pinIn(row, uid)].filter((pin) => pin !== null);
 }
 
 export async function readPins(file: Inode): Promise<FilePin[]> {
