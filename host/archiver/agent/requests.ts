@@ -36,7 +36,7 @@ import { Row, isNamedFile, rowOf } from '../volume/row.js';
 import type { Read } from '../volume/row_pages.js';
 import { readRows, rowPages, withOpen } from '../volume/row_pages.js';
 import type { Inode, Position } from '../volume/volume.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
+import { BLOCK_BYTES, dataBytesOf } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
 import type { Backlog, Requested } from './request_room.js';
 import type { Allotment } from './request_waits.js';
@@ -255,7 +255,7 @@ export class Requests {
   /** `note` reads them again whenever the file has changed. */
   private factsOf(row: Row): Facts {
     const { ctx, queue } = this;
-    const { ino, stat: { offlineBlocks, onlineBlocks } } = row;
+    const { ino, stat } = row;
     const { uid, since } = ruleRequestIn(row) ?? latestRequestIn(row);
     const pins = unexpired(pinsIn(row), ctx.now());
 
@@ -263,8 +263,8 @@ export class Requests {
     const requestedMs = since ?? queue.get(ino)?.facts?.sinceMs ?? ctx.now();
     return {
       ino, uid, sinceMs: Math.max(requestedMs, ...pins.map((pin) => pin.since)),
-      isPinned: pins.length > 0, offlineBytes: offlineBlocks * BLOCK_BYTES,
-      totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES, isByRule: this.isByRule(row),
+      isPinned: pins.length > 0, offlineBytes: stat.offlineBlocks * BLOCK_BYTES,
+      totalBytes: dataBytesOf(stat), isByRule: this.isByRule(row),
     };
   }
 

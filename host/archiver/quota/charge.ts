@@ -24,7 +24,7 @@ import type { Read, RowDeps } from '../volume/row_pages.js';
 import { readRows } from '../volume/row_pages.js';
 import { hidesUnwritten, isAutomatic, unwrittenIn } from '../volume/unwritten.js';
 import type { Inode, PosixStat, Volume, XattrChange } from '../volume/volume.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
+import { dataBytesOf } from '../volume/volume.js';
 
 type Xattrs = ReadonlyMap<string, { value: Buffer }>;
 
@@ -42,9 +42,8 @@ const isUnlisted = ({ type }: PosixStat): boolean => type !== 'file' && type !==
  */
 function chargedBytes(row: Row): number {
   const { stat } = row;
-  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
   const { inside, pastEof } = unwrittenIn(row);
-  return dataBytes + inside + (isAutomatic(pastEof, stat) ? 0 : pastEof);
+  return dataBytesOf(stat) + inside + (isAutomatic(pastEof, stat) ? 0 : pastEof);
 }
 
 function namesOf(posix: PosixStat, project: bigint): string[] {

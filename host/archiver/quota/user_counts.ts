@@ -15,7 +15,7 @@ import { NO_STAT, Row } from '../volume/row.js';
 import { mapRows, withOpen } from '../volume/row_pages.js';
 import { hidesUnwritten, unwrittenIn } from '../volume/unwritten.js';
 import type { Inode } from '../volume/volume.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
+import { BLOCK_BYTES, dataBytesOf } from '../volume/volume.js';
 import type { Usage } from './user_usage.js';
 import { NO_USAGE } from './user_usage.js';
 
@@ -74,9 +74,8 @@ export function spaceIn(row: Row): Pick<PinnedFile, 'bytes' | 'isOffline'> {
   if (row.posix.type === 'directory') return { bytes: 0, isOffline: false };
 
   // A pin keeps every allocated block, also those that a quota does not charge.
-  const [{ stat }, { inside, pastEof }] = [row, unwrittenIn(row)];
-  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
-  return { bytes: dataBytes + inside + pastEof, isOffline: stat.offlineBlocks > 0 };
+  const { inside, pastEof } = unwrittenIn(row);
+  return { bytes: dataBytesOf(row.stat) + inside + pastEof, isOffline: row.stat.offlineBlocks > 0 };
 }
 
 /** @returns null if the file or directory has no pin of this user */

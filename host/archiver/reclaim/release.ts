@@ -40,7 +40,7 @@ import { STAGE_REQUESTED } from '../volume/gateway.js';
 import { rowOf } from '../volume/row.js';
 import { withOpen } from '../volume/row_pages.js';
 import type { Inode } from '../volume/volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+import { BLOCK_BYTES, dataBytesOf, roundUpToBlock } from '../volume/volume.js';
 import { allocatedIn, hidesAllocated, releasePreallocated } from './prealloc.js';
 import type { Objection } from './release_evidence.js';
 import { Evidence } from './release_evidence.js';
@@ -143,7 +143,7 @@ Promise<boolean> {
   if (failure?.step === 'release' && failure.reason !== DIFFERS) return false;
 
   return failure?.invalid !== undefined && names.includes(CONFLICT) &&
-    (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES > (await volume.space()).totalBytes;
+    dataBytesOf(stat) > (await volume.space()).totalBytes;
 }
 
 interface Subject extends Scope {

@@ -24,7 +24,7 @@ import { changeAll } from '../volume/change_all.js';
 import { rowOf } from '../volume/row.js';
 import { rowPages, withOpen } from '../volume/row_pages.js';
 import type { Expected, Inode } from '../volume/volume.js';
-import { BATCH_DATA_BYTES_MAX, BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { BATCH_DATA_BYTES_MAX, METADATA_FULL, dataBytesOf } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
 import { clearStageFailures } from './failure_marks.js';
 import { punchGaps } from './holes.js';
@@ -284,8 +284,7 @@ export class StageService {
     await using file = await volume.open(ino);
     // Staging meets the same error and reports it.
     const stat = await file?.stat().catch(() => undefined);
-    const blocks = stat === undefined ? 0 : stat.onlineBlocks + stat.offlineBlocks;
-    return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
+    return stat !== undefined && dataBytesOf(stat) > (await volume.space()).totalBytes;
   }
 
   /** The plans are in the order of `inos`. */

@@ -19,7 +19,7 @@ import type { Range } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import type { Row } from '../volume/row.js';
 import type { Extent, Inode, InodeStat, TempFile, Volume } from '../volume/volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+import { BLOCK_BYTES, dataBytesOf, roundUpToBlock } from '../volume/volume.js';
 
 const WRITE_BYTES = 1 << 20;
 /** Smaller chunks are joined before they are written. */
@@ -108,8 +108,7 @@ export function fileOfflineBytesOf(needs: readonly Need[]): number {
 
 /** Whether listing all extents of a file could take longer than staging a segment. */
 export function isHuge(stat: InodeStat, { segmentBytes }: Pick<Tuning, 'segmentBytes'>): boolean {
-  const blocks = stat.onlineBlocks + stat.offlineBlocks;
-  return blocks * BLOCK_BYTES > WHOLE_PLAN_SEGMENTS * segmentBytes;
+  return dataBytesOf(stat) > WHOLE_PLAN_SEGMENTS * segmentBytes;
 }
 
 /** The range from the first to the last byte of some others. */

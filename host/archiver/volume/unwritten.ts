@@ -3,7 +3,7 @@
  */
 import type { Row } from './row.js';
 import type { InodeStat } from './volume.js';
-import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
+import { BLOCK_BYTES, dataBytesOf, roundUpToBlock } from './volume.js';
 
 /** The default of data_prealloc_blocks. */
 const PREALLOC_BYTES = 8 << 20;
@@ -13,8 +13,7 @@ const PREALLOC_BYTES = 8 << 20;
  * record who has asked for it, so a reservation of fallocate(2) that is this small counts too.
  */
 export function isAutomatic(pastEofBytes: number, stat: InodeStat): boolean {
-  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
-  return pastEofBytes <= Math.min(dataBytes, PREALLOC_BYTES);
+  return pastEofBytes <= Math.min(dataBytesOf(stat), PREALLOC_BYTES);
 }
 
 interface Unwritten {
