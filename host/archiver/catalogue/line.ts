@@ -89,7 +89,7 @@ const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undef
 /** Without the newline. It begins with `{"ino":NUMBER,`, and `xattrs` is its last key. */
 export function encodeLine(line: InodeLine | Tombstone): string {
   if ('deleted' in line) return `{"ino":${line.ino},"deleted":true}`;
-  return JSON.stringify({
+  const text = JSON.stringify({
     ino: line.ino, mode: line.mode, uid: line.uid, gid: line.gid,
     links: unlessEmpty(line.links.map(({ dir, name }) => [dir, encodeBytes(name)])),
     size: unlessZero(line.size), rdev: unlessZero(line.rdev),
@@ -100,12 +100,13 @@ export function encodeLine(line: InodeLine | Tombstone): string {
     incomplete: line.incomplete, unrecorded: line.unrecorded, lists_hidden: line.listsHidden,
     target: line.target.length === 0 ? undefined : encodeBytes(line.target),
     holes: unlessEmpty(line.holes.map((hole) => hole.map(String))),
-    xattrs: unlessEmpty(line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)])),
   });
+  if (line.xattrs.length === 0) return text;
+  return withXattrs(text, line.xattrs.map((x) => [encodeBytes(x.name), encodeBytes(x.value)]));
 }
 
-/** Adds xattrs, whose names and values are ASCII, to the text of a line that has none. */
-export function withXattrs(text: string, xattrs: readonly (readonly [string, string])[]): string {
+/** Adds xattrs to the text of a line that has none. @param xattrs ASCII, or from `encodeBytes` */
+export function withXattrs(text: string, xattrs: readonly (readonly [unknown, unknown])[]): string {
   return `${text.slice(0, -1)},"xattrs":${JSON.stringify(xattrs)}}`;
 }
 
