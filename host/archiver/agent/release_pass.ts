@@ -289,15 +289,10 @@ export class ReleasePass {
     }
   }
 
-  private async visit(read: Read<Position>): Promise<Visit> {
-    const [{ volume }, { item: at }] = [this.ctx, read];
-    let row: Row | null = null;
-    try {
-      ({ row } = read);
-    } catch (e) {
-      // The copy cursor reports such a file.
-      if (isBusy(e)) await markBusy(volume, at.ino);
-    }
+  private async visit({ item: at, rowOrNull: row, result }: Read<Position>): Promise<Visit> {
+    const { volume } = this.ctx;
+    // The copy cursor reports a file that cannot be read.
+    if (result && 'error' in result && isBusy(result.error)) await markBusy(volume, at.ino);
 
     const bytes = candidateBytes(row, at);
     if (bytes === 0) return { at, row: null, bytes, openFor: null };

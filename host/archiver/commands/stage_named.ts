@@ -98,9 +98,7 @@ function withoutOnlineView(file: NamedFile): NamedFile {
 }
 
 function byPlace({ segments: [a] }: OfflineFile, { segments: [b] }: OfflineFile): number {
-  const [first, second] = [a?.container ?? 0n, b?.container ?? 0n];
-  if (first !== second) return first < second ? -1 : 1;
-  return (a?.at ?? 0) - (b?.at ?? 0);
+  return Number((a?.container ?? 0n) - (b?.container ?? 0n)) || (a?.at ?? 0) - (b?.at ?? 0);
 }
 
 type Pages = AsyncIterable<readonly NamedFile[]>;

@@ -453,7 +453,8 @@ export class StatusReader {
     for await (const { ino } of volume.recentInodes(committedSeq)) {
       if (inos.add(ino).size >= 2 * readMax) break;
     }
-    const [ledgers, rows] = [new LedgerCache(ctx), new RowLookup(ctx, VIEW_PARTS)];
+    const ledgers = new LedgerCache(ctx);
+    const rows = new RowLookup(ctx, VIEW_PARTS);
     const visits = mapAhead([...inos], tasksAhead(ctx), (ino) =>
       this.pendingAt({ seq: 0n, ino }, ledgers, rows));
     for await (const found of visits) if (found !== null) files.set(found.at.ino, found);
@@ -512,7 +513,8 @@ export class StatusReader {
     const isAhead = (at: Position): boolean => isBefore(cursor[shareOf(at.ino)] ?? START, at);
     for (const [ino, { at }] of pending) if (!isAhead(at)) pending.delete(ino);
     this.walked = later(this.walked, earliest(cursor));
-    const [ledgers, rows] = [new LedgerCache(ctx), new RowLookup(ctx, VIEW_PARTS)];
+    const ledgers = new LedgerCache(ctx);
+    const rows = new RowLookup(ctx, VIEW_PARTS);
     const visit = async (at: Position): Promise<Pending | null> =>
       (isAhead(at) ? await this.pendingAt(at, ledgers, rows) : null);
     const sampleRest = (): Promise<IndexSample> => sampleIndex(volume, this.walked, committedSeq);

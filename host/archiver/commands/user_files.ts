@@ -143,7 +143,8 @@ export class UserFiles {
     return withUsageLock(ctx, uid, this.stop, async () => {
       const needs = new Map<bigint, Usage & { firstBytes: number }>();
       const count = (row: Row): Verdict => {
-        const [{ bytes, isOffline }, old] = [spaceIn(row), pinnedIn(ctx, row, uid)];
+        const { bytes, isOffline } = spaceIn(row);
+        const old = pinnedIn(ctx, row, uid);
         const requests = Number(isOffline && !hasRequest(row, uid));
         needs.set(row.ino, old?.holds === true
           ? { files: 0, bytes: 0, requests, firstBytes: uid === 0 ? bytes : old.pin.bytes }

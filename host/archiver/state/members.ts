@@ -32,7 +32,8 @@ export interface Members {
 }
 
 function addMembers(members: Members, row: Row, id: bigint): void {
-  const [{ ino, stat }, records] = [row, recordsIn(row)];
+  const { ino, stat } = row;
+  const records = recordsIn(row);
   const current = recordFor(records, stat);
   if (current === null && stat.offlineBlocks > 0) members.isUncertain = true;
 

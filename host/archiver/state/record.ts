@@ -256,7 +256,8 @@ type LatestId = RecordId & Pick<FileRecord, 'inconsistentMs'>;
  */
 export function xattrsBeforeIn(row: XattrRow, id: LatestId, isComplete = true,
   added: readonly FileRecord[] = []): string[] {
-  const [records, conflict] = [recordsIn(row), row.xattr(CONFLICT)];
+  const records = recordsIn(row);
+  const conflict = row.xattr(CONFLICT);
   const kept = conflict === null ? [] : decodeConflict(conflict).kept;
   const earlier = records
     .filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)))

@@ -176,7 +176,8 @@ export class LedgerCache {
       for (const { container } of file?.record?.segments ?? []) ids.add(container);
     }
 
-    const [ledgers, errors] = [new Map<bigint, Ledger | null>(), new Map<bigint, unknown>()];
+    const ledgers = new Map<bigint, Ledger | null>();
+    const errors = new Map<bigint, unknown>();
     await forEachLimit([...ids], LEDGERS_PARALLEL, async (id) => {
       try {
         ledgers.set(id, await this.get(id));

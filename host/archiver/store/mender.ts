@@ -90,7 +90,8 @@ export async function restoreConflict(file: Inode, line: InodeLine): Promise<voi
  */
 async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
   const row = await rowOf(null, file, RECORD_PARTS);
-  const [{ stat }, names] = [row, row.names('hidden')];
+  const { stat } = row;
+  const names = row.names('hidden');
   const record = currentRecord(line);
   if (record === null || !describes(line, file, stat)) return false;
   const own = recordFor(recordsIn(row), stat);

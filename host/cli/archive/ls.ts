@@ -50,7 +50,8 @@ export async function userView(file: Inode): Promise<UserView> {
 }
 
 export function userViewIn(row: InodeRow): UserView {
-  const [{ stat }, records] = [row, recordsIn(row)];
+  const { stat } = row;
+  const records = recordsIn(row);
   return {
     stat, names: row.names('hidden'), records, record: recordFor(records, stat),
     flags: decodeFlags(row.xattr(SAM_FLAGS)), failure: failureFrom(row.json(FAILED)),
