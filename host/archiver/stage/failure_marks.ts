@@ -32,6 +32,7 @@ function removalOf(row: Row): XattrChange | null {
 
 /** @param inos marked files for which a stage has just ended */
 export async function clearStageFailures(ctx: Context, inos: readonly bigint[]): Promise<void> {
+  if (ctx.volume.batch === null) return;
   for await (const page of rowPages(ctx, inos, MARK_PARTS)) {
     await recordAll(ctx, page.flatMap((read) => read.tryJudge(removalOf) ?? []));
   }
