@@ -12,8 +12,8 @@ import type { Volume } from '../volume/volume.js';
 import { REPAIR, containerOfInode } from './ledger.js';
 import type { FileRecord, Segment } from './record.js';
 import {
-  CONFLICT, RECORD_PARTS, TOTALS_ID, decodeConflict, lackingReferences, readRecords, recordFor,
-  recordName, recordsIn, referenceName, setReferences,
+  RECORD_PARTS, TOTALS_ID, keptIn, lackingReferences, readRecords, recordFor, recordName, recordsIn,
+  referenceName, setReferences,
 } from './record.js';
 
 export interface Member {
@@ -37,8 +37,7 @@ function addMembers(members: Members, row: Row, id: bigint): void {
   const current = recordFor(records, stat);
   if (current === null && stat.offlineBlocks > 0) members.isUncertain = true;
 
-  const conflict = records.some((record) => record !== current) ? row.xattr(CONFLICT) : null;
-  const kept = conflict === null ? [] : decodeConflict(conflict).kept;
+  const kept = records.some((record) => record !== current) ? keptIn(row) : [];
   for (const record of records) {
     const isCurrent = record === current;
     const isOnlyArchived = isCurrent ? stat.offlineBlocks > 0 : kept.includes(recordName(record));
@@ -81,9 +80,9 @@ AsyncGenerator<bigint, void, undefined> {
   for await (const { id, count } of volume.totals(TOTALS_ID)) if (count > 0) yield id;
 }
 
-/** The IDs of the containers with a `repair` mark. */
-export async function* markedContainers(volume: Volume): AsyncGenerator<bigint, void, undefined> {
-  for await (const ino of volume.search(REPAIR)) {
+/** The IDs of the containers whose ledger has a searchable mark. */
+export async function* markedContainers(volume: Volume, mark = REPAIR): AsyncGenerator<bigint> {
+  for await (const ino of volume.search(mark)) {
     const id = await containerOfInode(volume, ino);
     if (id !== null) yield id;
   }

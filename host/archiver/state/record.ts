@@ -188,6 +188,12 @@ export function recordFor(records: readonly FileRecord[],
     ?? records.find((r) => r.version < stat.dataVersion && r.dataSeq === stat.dataSeq) ?? null;
 }
 
+/** The names of the records that a conflict keeps. @throws EUCLEAN */
+export function keptIn(row: XattrRow): string[] {
+  const conflict = row.xattr(CONFLICT);
+  return conflict === null ? [] : decodeConflict(conflict).kept;
+}
+
 export async function readConflict(file: Inode): Promise<Conflict | null> {
   const value = await file.getXattr(CONFLICT);
   return value && decodeConflict(value);
@@ -257,8 +263,7 @@ type LatestId = RecordId & Pick<FileRecord, 'inconsistentMs'>;
 export function xattrsBeforeIn(row: XattrRow, id: LatestId, isComplete = true,
   added: readonly FileRecord[] = []): string[] {
   const records = recordsIn(row);
-  const conflict = row.xattr(CONFLICT);
-  const kept = conflict === null ? [] : decodeConflict(conflict).kept;
+  const kept = keptIn(row);
   const earlier = records
     .filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)))
     .filter((r) => id.inconsistentMs === undefined || r.inconsistentMs !== undefined);

@@ -12,7 +12,7 @@ import { ledgerDir, ledgerPath } from '../state/ledger.js';
 import { LEDGER_DIRS, dirNrOf, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { referencedContainers } from '../state/members.js';
 import { TOTALS_ID } from '../state/record.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import { DAY_MS } from '../tuning.js';
 import { liveAgents } from './heartbeat.js';
 import type { Store } from './store.js';
@@ -125,7 +125,7 @@ export class LedgerWatch {
     this.stamps = stamps;
     // Only `status` reads it, so a full metadata device must not fail the check.
     const result = { at: ctx.now(), ...ctx.effects.process, dirs: [...dirs] };
-    await ctx.state.set(STATE.ledgers, result).catch((e: unknown) => { if (isFatal(e)) throw e; });
+    await ctx.state.set(STATE.ledgers, result).catch(ignoreUnlessFatal);
     return missing;
   }
 }

@@ -7,10 +7,10 @@
  * Invariant: the mark is only a hint. Every report checks the ledger and the files again.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
-import { containerOfInode, countsForPolicy, ledgerPath, readLedger } from '../state/ledger.js';
-import { membersOf } from '../state/members.js';
+import { countsForPolicy, ledgerPath, readLedger } from '../state/ledger.js';
+import { markedContainers, membersOf } from '../state/members.js';
 import { ON_LEDGER } from '../state/xattrs.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Volume } from '../volume/volume.js';
 import { holds } from './inspect.js';
 import type { Store } from './store.js';
@@ -22,11 +22,8 @@ export async function markNoData(volume: Volume, id: bigint): Promise<void> {
   await ledger?.setXattr(NO_DATA, encodeJson({}), 'create');
 }
 
-export async function* containersWithoutData(volume: Volume): AsyncGenerator<bigint> {
-  for await (const ino of volume.search(NO_DATA)) {
-    const id = await containerOfInode(volume, ino);
-    if (id !== null) yield id;
-  }
+export function containersWithoutData(volume: Volume): AsyncGenerator<bigint> {
+  return markedContainers(volume, NO_DATA);
 }
 
 /** Searches the containers until it has found `filesMax` files. */
@@ -39,7 +36,7 @@ export async function filesWithoutData({ volume, targets }: Store, ids: Iterable
       .filter((copy) => countsForPolicy(copy) && targets.find(copy.target) !== undefined);
     if (good === undefined || good.some((copy) => copy.gaps.length === 0)) continue;
     // A leased or unreadable file has a report of its own.
-    const members = await membersOf(volume, id).catch((e: unknown) => { if (isFatal(e)) throw e; });
+    const members = await membersOf(volume, id).catch(ignoreUnlessFatal);
     for (const { ino, segment, isCurrent, isOnlyArchived } of members?.files ?? []) {
       if (isCurrent && isOnlyArchived && !good.some((copy) => holds(copy, segment))) inos.add(ino);
     }

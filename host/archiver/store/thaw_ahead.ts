@@ -9,7 +9,7 @@ import { DEFAULT_THAW } from '../policy/thaw.js';
 import type { Copy } from '../state/ledger.js';
 import { isReadable, readLedger } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import { unlessMissing } from '../targets/target.js';
 import { DAY_MS, SECOND_MS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
@@ -56,6 +56,6 @@ export function thawAhead(ctx: Context, fetcher: Fetcher,
   segments: readonly (Segment & { ino: bigint })[]): Promise<void> {
   return forEachLimit(segments, ctx.tuning.fileParallel, async (segment) => {
     ctx.stop.check();
-    await thawSegment(ctx, fetcher, segment).catch((e: unknown) => { if (isFatal(e)) throw e; });
+    await thawSegment(ctx, fetcher, segment).catch(ignoreUnlessFatal);
   });
 }
