@@ -7,7 +7,6 @@
  * every rule with copies names it. Otherwise their lines in the catalogue decide
  * (`needed_versions.ts`). A purged member is sent nowhere, unless a file refers to it.
  */
-import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
 import { BLOCK, padded } from '../format/tar.js';
 import type { Policy } from '../policy/policy.js';
@@ -18,7 +17,8 @@ import { membersOf } from '../state/members.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
 import type { MemberRange, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
-import { holds, inspect } from '../store/inspect.js';
+import { VIEW_PARTS, holds, inspectRow } from '../store/inspect.js';
+import { readRows } from '../volume/row_pages.js';
 import type { Version } from './needed_versions.js';
 
 /** Two headers and a block of data: members that are closer have no other one between them. */
@@ -41,12 +41,10 @@ export interface Allotment {
 export async function placedMembers(ctx: Context, id: bigint): Promise<Placed> {
   const { files, isUncertain } = await membersOf(ctx.volume, id);
   const placed: Placed = { files: [], history: [], isUncertain };
-  const found = mapAhead(files, ctx.tuning.fileParallel, async (member) => {
-    await using file = await ctx.volume.open(member.ino);
-    const view = file === null ? null : await inspect(ctx, file);
-    return { ...member, targets: view?.placement.copies ?? [] };
-  });
-  for await (const member of found) placed.files.push(member);
+  for await (const { item, row } of readRows(ctx, files, VIEW_PARTS)) {
+    const member: Member = item;
+    placed.files.push({ ...member, targets: inspectRow(ctx, row)?.placement.copies ?? [] });
+  }
   return placed;
 }
 
