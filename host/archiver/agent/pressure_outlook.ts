@@ -4,8 +4,8 @@
  * Invariant: a count that is abandoned gives 'enough', so no writer fails on a partial result.
  */
 import { hidesReleasable, releasableUnwrittenIn } from '../reclaim/prealloc.js';
+import { whyUnreleasable } from '../reclaim/unreleasable.js';
 import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
-import { unexpired } from '../state/file_pins.js';
 import { REPAIR } from '../state/ledger.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
@@ -108,9 +108,8 @@ export class ReleasableSpace {
       if (bytes === 0) return 0;
 
       const view = await inspect(ctx, file, stat);
-      if (view?.placement.release !== true || view.placement.copies.length === 0) return 0;
-      if (stat.size === 0) return 0;
-      if (unexpired(view.pins, ctx.now()).length > 0) return 0;
+      if (view === null || stat.size === 0) return 0;
+      if (whyUnreleasable(row, view, ctx.now()) !== null) return 0;
 
       const isCopied = view.record?.version === stat.dataVersion;
       const nextStep = isCopied ? 'release' : 'copy';
