@@ -16,7 +16,7 @@
  *     known child of its present directories, so that its deletion is found.
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
+import { forEachLimit, groupBy } from '../../util/async.js';
 import { isBusy } from '../state/busy.js';
 import { ledgerPath } from '../state/ledger.js';
 import { ignoreUnlessFatal, isMountGone } from '../stop.js';
@@ -27,8 +27,10 @@ import type { Inode, InodeStat } from '../volume/volume.js';
 import type { Known, Listed } from './children.js';
 import { LINKED_MAX } from './children.js';
 import type { Description } from './describe.js';
-import { LINE_PARTS, LONG_LINE_BYTES, describeRow, unlessDeleted, withEssentialXattrs }
-  from './describe.js';
+import {
+  LINE_PARTS, LONG_LINE_BYTES, describeRow, essentialsOf, fitted, unlessDeleted,
+  withEssentialXattrs,
+} from './describe.js';
 import { decoded } from './earlier.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { JournalLine } from './journal.js';
@@ -40,13 +42,17 @@ import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 
 const RELISTINGS_MAX = 3;
-/** Of `limits.textBytes`: what the journal and a base each add to a part that is already full. */
+/** Queued directories count for the limits only once they are read, and can have large xattrs. */
+const QUEUED_MAX = 16;
+/** Of `limits.textBytes`: what each later step adds to a part that the changes have filled. */
 const RESERVED_TEXT_SHARE = 1 / 4;
 
 export interface PartLimits extends ListLimits {
   /** Changed inodes that start a new part. */
   inodes: number;
   textBytes: number;
+  /** The ancestors of one file can exceed any limit. Beyond this text, long ones are incomplete. */
+  wholeDirectoriesBytes: number;
   /** Lookups of inodes that have left a directory. */
   removals: number;
   /** Inodes of a base in progress that any part takes. */
@@ -55,7 +61,7 @@ export interface PartLimits extends ListLimits {
 
 export const PART_LIMITS: PartLimits = {
   inodes: 50_000, textBytes: 24 << 20, removals: 200_000, sliceInodes: 512,
-  smallDirectoryBytes: 4096, listedBytes: 2 << 20,
+  smallDirectoryBytes: 4096, listedBytes: 2 << 20, wholeDirectoriesBytes: 96 << 20,
 };
 
 export interface CollectorOptions extends ListerOptions, RowDeps {
@@ -171,6 +177,10 @@ export class Collector {
     return () => this.hasFilledText(0) && this.part.textBytes >= reservedUpToBytes;
   }
 
+  isUnseen(ino: number): boolean {
+    return !this.seen.has(ino) && !this.o.ignored.has(ino);
+  }
+
   /** Describes inodes, with everything that they refer to. */
   async add(inos: readonly number[]): Promise<void> {
     for (const ino of inos) this.enqueue(ino);
@@ -188,6 +198,7 @@ export class Collector {
     const [next] = unseen.splice(room);
     for await (const page of rowPages(this.o, unseen.map(BigInt), LINE_PARTS)) {
       for (const visit of await this.describePage(page)) {
+        if (this.queue.length >= QUEUED_MAX) await this.drain();
         if (!this.isUnseen(visit.ino)) continue;
         if (isFull()) {
           await this.drain();
@@ -215,11 +226,11 @@ export class Collector {
 
     const deleted = journal.filter(({ ino }) => this.vanished.has(ino))
       .flatMap(({ text }) => decoded(text) ?? []);
-    await this.add(deleted.flatMap(({ links }) => links.map(({ dir }) => dir)));
+    await this.addDirectoriesOf(deleted);
 
     this.removalsFromBytes = this.part.textBytes;
     for (const { ino, links } of deleted) {
-      if (!this.vanished.has(ino)) continue;
+      if (!this.vanished.has(ino) || !this.journalled.has(ino)) continue;
       const late = links.find(({ dir }) => !this.vanished.has(dir) && this.lister.defers(dir));
       if (late !== undefined) {
         (this.directory(late.dir).journalled ??= []).push(ino);
@@ -281,15 +292,22 @@ export class Collector {
     }
   }
 
+  /** Leaves the deleted inodes for whose directories there is no room to a later part. */
+  private async addDirectoriesOf(deleted: readonly InodeLine[]): Promise<void> {
+    const isFull = this.reserveText();
+    for (const [ino, versions] of groupBy(deleted, (line) => line.ino)) {
+      if (this.queue.length >= QUEUED_MAX) await this.drain();
+      if (isFull()) this.journalled.delete(ino);
+      else for (const { dir } of versions.flatMap(({ links }) => links)) this.enqueue(dir);
+    }
+    await this.drain();
+  }
+
   private directory(ino: number): Directory {
     const directory = this.directories.get(ino)
       ?? { added: [], names: new Set<string>(), removed: [], listing: null };
     this.directories.set(ino, directory);
     return directory;
-  }
-
-  private isUnseen(ino: number): boolean {
-    return !this.seen.has(ino) && !this.o.ignored.has(ino);
   }
 
   private enqueue(ino: number): void {
@@ -387,7 +405,9 @@ export class Collector {
       this.failed.set(ino, `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB`);
     } else {
       this.enqueueLedgers(containers);
-      this.record(found);
+      const isTooLong = stat !== null && found.line.length > LONG_LINE_BYTES &&
+        this.part.textBytes >= this.o.limits.wholeDirectoriesBytes;
+      this.record(isTooLong ? fitted(essentialsOf(found.inode)) : found);
       if (stat !== null && (stat.metaSeq >= this.o.cursor.seq || this.o.deferred.has(ino))) {
         this.toPlan.set(ino, stat);
       }
@@ -509,7 +529,7 @@ export class Collector {
     const { limits } = this.o;
     for (const ino of leavers) {
       // It can still be in the queue, and turn out to be deleted.
-      if (this.seen.has(ino)) await this.drain();
+      if (this.seen.has(ino) || this.queue.length >= QUEUED_MAX) await this.drain();
       if (!this.seen.has(ino) || this.vanished.has(ino)) {
         const mustWait = mayWait &&
           (this.removals >= limits.removals || this.hasFilledText(this.removalsFromBytes));

@@ -175,7 +175,8 @@ Promise<Pick<CatalogueState, 'cursor' | 'sinceInit'> & { ino: number }> {
 async function findingsOf(d: ScanDeps, state: CatalogueState, collector: Collector):
 Promise<Pick<CatalogueState, 'failed' | 'groups' | 'incomplete' | 'deferred'>> {
   for (const each of collector.busy) await markBusy(d.volume, BigInt(each));
-  const failed = [...collector.failed.keys()];
+  const untried = state.failed.filter((each) => collector.isUnseen(each));
+  const failed = [...new Set([...collector.failed.keys(), ...untried])];
   for (const [each, why] of collector.failed) {
     if (!state.failed.includes(each)) d.log.warn(`catalogue: cannot read inode ${each}: ${why}`);
   }
@@ -211,7 +212,7 @@ export async function collect(d: ScanDeps, state: CatalogueState, collector: Col
   const { ino, ...cursors } = scan === null ? { cursor: changes, ino: SCANNED }
     : await collectSlice(walk, state, changes, Math.ceil(inodes));
   if (background?.isWanted() === false) return null;
-  await collector.add(state.failed);
+  await collector.addUntil(state.failed, Infinity, collector.reserveText());
   await collector.addPrepared();
   if (collector.part.lines > 0 && collector.room > 0 && !collector.isFull) {
     await collectRecent(volume, collector, lastSeq);

@@ -330,6 +330,8 @@ Promise<PartOutcome> {
     const cursor = changesCursor(after);
     const hasChangesLeft = cursor.ino !== INO_MAX && cursor.seq <= lastSeq;
     const hasBatchesLeft = isPostponed || journal.more || journalProgress.size > 0;
-    return { lines, more: collector.isUnfinished || hasChangesLeft || hasBatchesLeft };
+    const hasRetriesLeft = after.failed.some((ino) => !collector.failed.has(ino));
+    return { lines,
+      more: collector.isUnfinished || hasChangesLeft || hasBatchesLeft || hasRetriesLeft };
   });
 }
