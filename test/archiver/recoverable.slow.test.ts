@@ -354,3 +354,18 @@ for (const [name, replace] of Object.entries(REPLACEMENTS)) {
     if (path === 'd/f') t.ok((await rebuilt(s)).files[path] === bytesOf('old').toString());
   });
 }
+
+await t.test("the last copy of each name outlives 'keep' if an uncopied file has both", async (t) => {
+  const s = await started(`${ONE}keep: 1d\n`);
+  for (const path of ['f', 'g']) {
+    await copied(s, path, `old ${path}`);
+    await s.once();
+  }
+
+  await s.write('tmp');
+  s.mount.rename('tmp', 'f');
+  s.mount.unlink('g');
+  s.mount.link('f', 'g');
+  await runDays(s, 17, failing(s, 'f', 'read', 'EIO'));
+  t.strictSame((await rebuilt(s)).files, { f: 'old f', g: 'old g' });
+});

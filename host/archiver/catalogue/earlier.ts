@@ -240,8 +240,12 @@ async function search<W extends Wanted>(lineage: Lineage, wanted: readonly W[], 
     if (o.onFormerName !== undefined) {
       for (const each of state.learnNames(lines)) o.onFormerName(each, listed);
     }
+    let match: Match | undefined;
     for (const [each, inode, isByPath] of state.matches(lines)) {
-      const match = { inode, part: listed, barriers: lines.barriersOf(inode) };
+      // A line with many hard links matches once for each of them.
+      if (match?.inode !== inode) {
+        match = { inode, part: listed, barriers: lines.barriersOf(inode) };
+      }
       if (!isByPath || each.inode.links.length === 0) {
         if (await accept(each, match)) state.open.delete(each);
         continue;

@@ -6,7 +6,7 @@
  * A live file needs the containers of the records in its newest line. Until one of those has all
  * its copies, it also needs its earlier versions (`earlier.ts`), back to the first that has.
  * A possibly inconsistent record ends that search only for others of its kind. The earlier versions
- * are searched under the file's present names, as a recovery does, and under its former names.
+ * are searched under each present name of the file, as a recovery does, and under its former names.
  *
  * Invariant: the result comes from parts that were read now; with a gap there is no result.
  */
@@ -148,13 +148,14 @@ class Witness {
   }
 
   private async searchHistory(files: readonly WantedFile[], lineage: Lineage): Promise<void> {
-    const wanted = files.map((file) => {
-      const path = file.names[0]?.path ?? null;
-      return { ...file, inode: { ino: file.ino, crtime: file.crtime, links: [...file.names] },
+    const under = (file: WantedFile, links: Name[]): WantedFile & Wanted => {
+      const path = links[0]?.path ?? null;
+      return { ...file, inode: { ino: file.ino, crtime: file.crtime, links },
         path: path === null ? null : Buffer.from(path, 'latin1') };
-    });
-    // A match under a former name must not end the search under the present ones.
-    const all = [...wanted, ...wanted.map((file) => ({ ...file, followsRenames: true }))];
+    };
+    // A match under one name, present or former, must not end the search under another present one.
+    const all = [...files.flatMap((file) => file.names.map((name) => under(file, [name]))),
+      ...files.map((file) => ({ ...under(file, [...file.names]), followsRenames: true }))];
     const renames = new Map<Wanted, number[]>();
     const o = { ...this.o, onFormerName: (file: Wanted, { number }: { number: number }): void => {
       renames.set(file, [...renames.get(file) ?? [], number]);

@@ -34,7 +34,7 @@ import type { Leaf, Versions } from './versions.js';
 const OPEN_FILES_MAX = 20_000;
 const SPARE_DESCRIPTORS = 512;
 
-type DeferredEntry = Entry & { isOwnerOnly: boolean };
+type DeferredEntry = Entry & { nameId: string; isOwnerOnly: boolean };
 
 /** One of the `count` segments of a file that are on tape. */
 interface Part {
@@ -96,8 +96,8 @@ export class TapeFiles implements AsyncDisposable {
 
   /** @returns false if it has no data on tape */
   async addFile(level: ClosedLevel, leaf: Leaf): Promise<boolean> {
-    const { id, name, nlink, newest, isOwnerOnly = false } = leaf;
-    const entry = { name, nlink, inode: newest, isOwnerOnly };
+    const { id, name, nameId, nlink, newest, isOwnerOnly = false } = leaf;
+    const entry = { name, nameId, nlink, inode: newest, isOwnerOnly };
     const parts = await this.segmentsOnTape(leaf);
     if (parts.length === 0) return false;
     if (nlink > 1 && await this.linked.get(id)) {

@@ -105,6 +105,36 @@ t.test('a file gets its own earlier version, not the file that it has replaced',
     [['f newer_unreachable', 'f older unreachable'], { f: 'own' }]);
 });
 
+t.test('each hard link of an uncopied file gets the last archived file with its name', async (t) => {
+  const a = new Archive(t);
+  const [f, g] = await a.pack([a.near, a.far], 'old f', 'old g');
+  a.part([archived(2, [[1, 'f'], [1, 'f2']], f)]);
+  a.part([archived(3, [[1, 'g']], g)]);
+  a.part([deleted(2), deleted(3), file(4, [[1, 'f'], [1, 'f2'], [1, 'g'], [1, 'new']], 1, 9)]);
+  const older = ['f', 'f2', 'g', 'new'].map((path) => `${path} older not_copied`);
+
+  t.strictSame(findings(await a.restore('/')), older);
+  t.strictSame(a.files(), { f: 'old f', f2: 'old f', g: 'old g', new: 'old g' });
+  t.strictSame([a.stat('f2').ino, a.stat('new').ino], [a.stat('f').ino, a.stat('g').ino],
+    'names with the same contents stay hard links');
+
+  const rebuilt = await a.rebuild();
+  t.strictSame(findings(rebuilt), older);
+  t.strictSame([...rebuilt.leaves.values()].map(({ contents }) => contents?.record.segments),
+    [[f], [f], [g], [g]]);
+});
+
+t.test('all hard links of a file get its own earlier version', async (t) => {
+  const a = new Archive(t);
+  const [own, replaced] = await a.pack([a.near, a.far], 'own', 'replaced');
+  a.part([archived(2, [[1, 'f']], own)]);
+  a.part([archived(3, [[1, 'g']], replaced)]);
+  a.part([deleted(3), file(2, [[1, 'f'], [1, 'g']], 2, 9)]);
+
+  await a.restore('/');
+  t.strictSame([a.files(), a.stat('f').nlink], [{ f: 'own', g: 'own' }, 2]);
+});
+
 t.test('the same bytes under a higher data version give a file that can be staged', async (t) => {
   const a = new Archive(t);
   const [other, same] = await a.pack([a.near, a.far], 'diff', 'same');
