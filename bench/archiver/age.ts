@@ -175,7 +175,8 @@ async function addOldContainers(ctx: Context, folder: string, count: number): Pr
     if (ledger === null) throw new Error(`ledger ${id} is missing`);
     await ledger.setXattr(wantName(TARGET), encodeJson({}));
     await ledger.setXattr(objectName('copy', { target: TARGET, key }), encodeCopy({
-      size: writer.size, sha256: writer.sha256, gaps: [], cold: false, written, verified: now }));
+      size: writer.stored.size, sha256: writer.stored.sha256, gaps: [], cold: false, written,
+      verified: now }));
     for (const fact of [DONE, DEAD]) await setFact(ctx, ledger, fact);
   });
 }

@@ -76,7 +76,7 @@ class SyntheticArchive {
 
     const bytes = await collect(chunks());
     fs.writeFileSync(join(this.folder, containerKey(id)), bytes);
-    this.containers.set(id, { size: bytes.length, sha256: writer.sha256 });
+    this.containers.set(id, { size: bytes.length, sha256: writer.stored.sha256 });
   }
 
   /** Writes the lines of some files, of their ledgers, and of the directories above both. */

@@ -84,7 +84,8 @@ async function writeContainer(target: string): Promise<{ segment: Segment; lines
   const bytes = await collect(chunks());
   const key = `c/${CONTAINER}.00.tar`;
   fs.writeFileSync(join(target, key), bytes);
-  const value = encodeCopy({ size: bytes.length, sha256: writer.sha256, gaps: [], cold: false,
+  const { sha256 } = writer.stored;
+  const value = encodeCopy({ size: bytes.length, sha256, gaps: [], cold: false,
     written: 0, verified: 0 });
   const xattrs = [{ name: Buffer.from(objectName('copy', { target: 'near', key })), value }];
   const dirs = ledgerDir(CONTAINER).split('/')

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { crc32, deflateRawSync } from 'node:zlib';
 import t from 'tap';
 import { BLOCK_HEADER } from '../../host/archiver/catalogue/part.js';
-import { Decryptor, parseHeader, payloadKeyOf, unwrapFileKey }
+import { decryptRun, parseHeader, payloadKeyOf, unwrapFileKey }
   from '../../host/archiver/codec/age.js';
 import { parseIdentities, recipientOf } from '../../host/archiver/policy/age_keys.js';
 import { ContainerCodec } from '../../host/archiver/codec/container_codec.js';
@@ -80,8 +80,8 @@ t.test('we decrypt what age encrypts', { skip: noAge }, async (t) => {
     const header = parseHeader(file);
     const opened = header && unwrapFileKey(header, parseIdentities(A.identity, 'a'));
     if (header === null || opened === null) throw new Error('no stanza matches');
-    const decryptor = new Decryptor(payloadKeyOf(opened.fileKey, header.bytes));
-    const plain = [...decryptor.update(file.subarray(header.bytes.length)), ...decryptor.final()];
+    const whole = { key: payloadKeyOf(opened.fileKey, header.bytes), first: 0, isAtEnd: true };
+    const plain = [...decryptRun(whole, [file.subarray(header.bytes.length)])];
     t.ok(Buffer.concat(plain).equals(noise(size)), `${size} bytes`);
     t.equal(unwrapFileKey(header, parseIdentities(B.identity, 'b')), null, 'another identity');
   }

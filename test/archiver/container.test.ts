@@ -58,7 +58,8 @@ async function write(inputs: readonly Input[]): Promise<{ copy: Stored; placed: 
     }
     yield* writer.finish();
   })());
-  return { copy: { bytes, size: writer.size, sha256: writer.sha256, gaps: [] }, placed };
+  const { size, sha256: stored } = writer.stored;
+  return { copy: { bytes, size, sha256: stored, gaps: [] }, placed };
 }
 
 async function repacked(source: Stored, live: readonly Range[]): Promise<Stored> {

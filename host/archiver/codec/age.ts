@@ -18,8 +18,10 @@ import type { Random } from '../../env/random.js';
 import { assert, errnoError } from '../../observe/errors.js';
 import type { Identity } from '../policy/age_keys.js';
 import { KEY_BYTES, identityOf, publicKeyOf, sharedSecret } from '../policy/age_keys.js';
+import type { Batch } from '../targets/chunks.js';
+import { ByteQueue } from '../targets/chunks.js';
 import type { Range } from '../targets/target.js';
-import { ByteQueue, undecodable } from './bytes.js';
+import { undecodable } from './undecodable.js';
 
 const VERSION_LINE = 'age-encryption.org/v1\n';
 const X25519 = 'X25519';
@@ -182,33 +184,16 @@ export const payloadKeyOf = (fileKey: Buffer, nonce: Buffer): Buffer =>
 export const plainBytesOf = (payloadBytes: number): number =>
   Math.max(0, payloadBytes - TAG_BYTES * Math.ceil(payloadBytes / SEALED_BYTES));
 
-export class Encryptor {
-  private readonly queue = new ByteQueue();
-  private number = 0;
-
-  constructor(private readonly key: Buffer) {}
-
-  update(pieces: readonly Uint8Array[]): Buffer {
-    const out: Buffer[] = [];
-    for (const piece of pieces) this.queue.push(piece);
-    // A full chunk can still be the last.
-    while (this.queue.length > CHUNK_BYTES) {
-      out.push(...seal(this.key, nonceOf(this.number++, false), this.queue.pieces(CHUNK_BYTES)));
-    }
-    return Buffer.concat(out);
-  }
-
-  final(): Buffer {
-    const rest = this.queue.pieces(this.queue.length);
-    return Buffer.concat(seal(this.key, nonceOf(this.number++, true), rest));
-  }
-}
-
 /** Consecutive chunks of a payload. */
 export interface Run {
   key: Uint8Array;
   first: number;
   isAtEnd: boolean;
+}
+
+/** @param span without it, the batch is from a whole payload */
+export function runOf(key: Uint8Array, { first, isLast }: Batch, span?: Span): Run {
+  return { key, first: (span?.first ?? 0) + first, isAtEnd: isLast && (span?.isAtEnd ?? true) };
 }
 
 export function* encryptRun({ key, first, isAtEnd }: Run, plain: readonly Buffer[]):
@@ -221,10 +206,19 @@ Generator<Buffer> {
 }
 
 /** @throws BAD_ENCODING */
-export function* decryptRun(run: Run, stored: readonly Buffer[]): Generator<Buffer> {
-  const decryptor = new Decryptor(run.key, run);
-  for (const piece of stored) yield* decryptor.update(piece);
-  yield* decryptor.final();
+export function* decryptRun({ key, first, isAtEnd }: Run, stored: readonly Buffer[]):
+Generator<Buffer> {
+  const queue = new ByteQueue(stored);
+  for (let number = first; number === first || queue.length > 0; number++) {
+    const length = Math.min(SEALED_BYTES, queue.length) - TAG_BYTES;
+    // Only the first chunk can be empty.
+    if (length < Math.sign(number)) throw undecodable('it is truncated');
+
+    const nonce = nonceOf(number, isAtEnd && queue.length <= SEALED_BYTES);
+    const plain = unseal(key, nonce, queue.pieces(length), queue.take(TAG_BYTES));
+    if (plain === null) throw undecodable(`encrypted chunk ${number} is altered or truncated`);
+    yield* plain;
+  }
 }
 
 /** Whole chunks that hold a range of the contents. */
@@ -243,35 +237,4 @@ export function spanOf({ offset, length }: Range, payloadBytes: number): Span {
   const end = Math.min(payloadBytes, Math.ceil((offset + length) / CHUNK_BYTES) * SEALED_BYTES);
   return { stored: { offset: first * SEALED_BYTES, length: end - first * SEALED_BYTES }, first,
     skip: offset % CHUNK_BYTES, isAtEnd: end === payloadBytes };
-}
-
-/** Decrypts a whole payload, or the chunks of a span. Its methods throw BAD_ENCODING. */
-export class Decryptor {
-  private readonly queue = new ByteQueue();
-  private number: number;
-
-  constructor(private readonly key: Uint8Array, private readonly span?: Omit<Run, 'key'>) {
-    this.number = span?.first ?? 0;
-  }
-
-  update(bytes: Uint8Array): Buffer[] {
-    const out: Buffer[] = [];
-    this.queue.push(bytes);
-    while (this.queue.length > SEALED_BYTES) out.push(...this.next(CHUNK_BYTES, false));
-    return out;
-  }
-
-  final(): Buffer[] {
-    const length = this.queue.length - TAG_BYTES;
-    if (length < Math.sign(this.number)) throw undecodable('it is truncated');
-    return this.next(length, this.span?.isAtEnd ?? true);
-  }
-
-  private next(length: number, isLast: boolean): Buffer[] {
-    const { key, queue } = this;
-    const number = this.number++;
-    const plain = unseal(key, nonceOf(number, isLast), queue.pieces(length), queue.take(TAG_BYTES));
-    if (plain === null) throw undecodable(`encrypted chunk ${number} is altered or truncated`);
-    return plain;
-  }
 }

@@ -23,7 +23,7 @@ import {
   encodeHeader, newFileKey, newNonce, parseHeader, payloadKeyOf, plainBytesOf, spanOf,
   unwrapFileKey,
 } from './age.js';
-import { undecodable } from './bytes.js';
+import { undecodable } from './undecodable.js';
 import { FRAME_BYTES, TableBuilder, framesOf } from './frames.js';
 import { Keyring } from './keyring.js';
 import { CodecSteps } from './steps.js';

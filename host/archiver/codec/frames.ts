@@ -12,8 +12,9 @@
 import { crc32, deflateRawSync, inflateRawSync } from 'node:zlib';
 import { lengthOf } from '../../env/pipeline/buffers.js';
 import { BLOCK_HEADER } from '../catalogue/part.js';
+import { ByteQueue, joined } from '../targets/chunks.js';
 import type { Range } from '../targets/target.js';
-import { ByteQueue, joined, undecodable } from './bytes.js';
+import { undecodable } from './undecodable.js';
 
 export const FRAME_BYTES = 256 << 10;
 const HEADER_BYTES = BLOCK_HEADER.length + 4;

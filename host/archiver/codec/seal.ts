@@ -28,7 +28,7 @@ import {
   NONCE_BYTES, encodeHeader, headerBytesOf, hkdf, isSameMac, newFileKey, newNonce, payloadKeyOf,
   stanzaText, unwrapFileKey,
 } from './age.js';
-import { undecodable } from './bytes.js';
+import { undecodable } from './undecodable.js';
 import type { Keyring } from './keyring.js';
 
 /** With the nonce. It has room for RECIPIENTS_MAX. */

@@ -7,20 +7,21 @@
  *   - a corrupt or forged object is `missing`. One for other keys is an UnavailableError, because
  *     it may well be intact.
  */
-import { createHash } from 'node:crypto';
+import { createHash, hash as hashOnce } from 'node:crypto';
 import type { Random } from '../../env/random.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { PART_BYTES_MAX, PART_PREFIX, parsePartKey } from '../catalogue/part.js';
 import { recipientOf } from '../policy/age_keys.js';
+import { iteratorOf } from '../targets/chunks.js';
 import type { Chunks, Range, Target } from '../targets/target.js';
 import { TargetError, UnavailableError, collect } from '../targets/target.js';
 import type { Header } from './age.js';
-import { Decryptor, Encryptor, parseHeader, plainBytesOf, spanOf } from './age.js';
-import { isUndecodable, undecodable } from './bytes.js';
+import { parseHeader, plainBytesOf, spanOf } from './age.js';
+import { isUndecodable, undecodable } from './undecodable.js';
 import type { Keyring } from './keyring.js';
 import type { Address } from './seal.js';
 import { SEALED_HEADER_BYTES, newSeal, openSeal, sealOf } from './seal.js';
-import { decrypted, readHeader, sliced } from './streams.js';
+import { decrypted, encrypted, readHeader, sliced } from './streams.js';
 
 const SUFFIX = '.age';
 /** Index tables whose header is remembered between range requests. */
@@ -117,20 +118,14 @@ export class SealedCatalogue {
 
   private async encrypt(key: string, data: Chunks): Promise<Chunks> {
     const { payloadKey, header } = await newSeal(this.keys, this.address(key), this.random);
-    const encryptor = new Encryptor(payloadKey);
     // A part is in memory anyway. Its hash lets `verify` check it without a key.
     if (parsePartKey(key) !== null) {
-      const payload = [encryptor.update([await collect(data, PART_BYTES_MAX)]), encryptor.final()];
-      const hash = payload.reduce((sum, each) => sum.update(each), createHash('sha256'));
-      return [header(hash.digest()), ...payload.filter((each) => each.length > 0)];
+      const payload = await collect(encrypted([await collect(data, PART_BYTES_MAX)], payloadKey));
+      return [header(hashOnce('sha256', payload, 'buffer')), payload];
     }
     return (async function* () {
       yield header();
-      for await (const chunk of data) {
-        const stored = encryptor.update([chunk]);
-        if (stored.length > 0) yield stored;
-      }
-      yield encryptor.final();
+      yield* encrypted(data, payloadKey);
     })();
   }
 
@@ -151,15 +146,10 @@ export class SealedCatalogue {
   }
 
   private async *getWhole(key: string): AsyncGenerator<Uint8Array> {
-    const chunks = this.target.get(storedKey(key))[Symbol.asyncIterator]();
-    try {
-      const { header, rest } = await readHeader(chunks);
-      const payloadKey = await openSeal(this.keys, this.address(key), header);
-      yield* decrypted(parsePartKey(key) === null ? rest : hashed(header, rest),
-        new Decryptor(payloadKey));
-    } finally {
-      await chunks.return?.();
-    }
+    await using chunks = iteratorOf(this.target.get(storedKey(key)));
+    const { header, rest } = await readHeader(chunks);
+    const payloadKey = await openSeal(this.keys, this.address(key), header);
+    yield* decrypted(parsePartKey(key) === null ? rest : hashed(header, rest), payloadKey);
   }
 
   private async *getRange(key: string, range: Range): AsyncGenerator<Uint8Array> {
@@ -175,26 +165,21 @@ export class SealedCatalogue {
     const span = spanOf(range, payloadBytes);
     const stored = this.target.get(storedKey(key),
       { ...span.stored, offset: SEALED_HEADER_BYTES + span.stored.offset });
-    yield* sliced(decrypted(stored, new Decryptor(payloadKey, span)),
-      { offset: span.skip, length: range.length });
+    yield* sliced(decrypted(stored, payloadKey, span), { offset: span.skip, length: range.length });
   }
 
   private async checkStored(key: string): Promise<void> {
-    const chunks = this.target.get(storedKey(key))[Symbol.asyncIterator]();
-    try {
-      const { header, rest } = await readHeader(chunks);
-      // A node with its identity does not vouch for a part that it cannot open: it may be forged.
-      if (await this.keys.writer().then(() => true, () => false)) {
-        await openSeal(this.keys, this.address(key), header).catch((e: unknown) => {
-          // A part that names a trusted writer may only need an earlier identity.
-          const isTrusted = this.keys.trusts(recipientOf(sealOf(header).writer));
-          if (isTrusted || !(e instanceof UnavailableError)) throw e;
-          throw undecodable(e.message.replace(/^.*?: /, ''));
-        });
-      }
-      for (const payload = hashed(header, rest); (await payload.next()).done !== true;);
-    } finally {
-      await chunks.return?.();
+    await using chunks = iteratorOf(this.target.get(storedKey(key)));
+    const { header, rest } = await readHeader(chunks);
+    // A node with its identity does not vouch for a part that it cannot open: it may be forged.
+    if (await this.keys.writer().then(() => true, () => false)) {
+      await openSeal(this.keys, this.address(key), header).catch((e: unknown) => {
+        // A part that names a trusted writer may only need an earlier identity.
+        const isTrusted = this.keys.trusts(recipientOf(sealOf(header).writer));
+        if (isTrusted || !(e instanceof UnavailableError)) throw e;
+        throw undecodable(e.message.replace(/^.*?: /, ''));
+      });
     }
+    for (const payload = hashed(header, rest); (await payload.next()).done !== true;);
   }
 }

@@ -6,33 +6,14 @@
  */
 import type { AheadOptions, Pipeline, Task } from '../../env/pipeline.js';
 import { lengthOf, recycle, truncated } from '../../env/pipeline.js';
+import { batchesOf } from '../targets/chunks.js';
 import type { Chunks } from '../targets/target.js';
 import type { Run, Span } from './age.js';
-import { CHUNK_BYTES, SEALED_BYTES } from './age.js';
-import { ByteQueue, undecodable } from './bytes.js';
+import { CHUNK_BYTES, SEALED_BYTES, runOf } from './age.js';
 import type { Frame, TableBuilder } from './frames.js';
 import { FRAME_BYTES, FRAME_OVERHEAD_BYTES_MAX, FrameSplitter } from './frames.js';
 import { DECODE_FRAMES, DECRYPT, ENCODE_FRAMES, ENCRYPT, SELF_CHECK } from './tasks.js';
-
-interface Batch {
-  input: Buffer[];
-  /** The number of its first unit. */
-  first: number;
-  isLast: boolean;
-}
-
-/** Cuts a stream without copying. Only an empty stream has an empty batch. */
-async function* batchesOf(data: Chunks, units: number, unitBytes: number): AsyncGenerator<Batch> {
-  const queue = new ByteQueue();
-  let first = 0;
-  for await (const chunk of data) {
-    queue.push(chunk);
-    for (; queue.length > units * unitBytes; first += units) {
-      yield { input: queue.pieces(units * unitBytes), first, isLast: false };
-    }
-  }
-  yield { input: queue.pieces(queue.length), first, isLast: true };
-}
+import { undecodable } from './undecodable.js';
 
 export class CodecSteps {
   private readonly options: AheadOptions;
@@ -72,10 +53,10 @@ export class CodecSteps {
   encrypted(data: Chunks, key: Buffer, checkKey: Buffer): AsyncGenerator<Buffer> {
     const { pipeline, chunks, options } = this;
     return pipeline.ahead(batchesOf(data, chunks, CHUNK_BYTES), options, async (batch) => {
-      const { input, first, isLast: isAtEnd } = batch;
-      const stored = await this.produce(ENCRYPT, { key, first, isAtEnd }, input,
+      const { input } = batch;
+      const stored = await this.produce(ENCRYPT, runOf(key, batch), input,
         lengthOf(input) + chunks * (SEALED_BYTES - CHUNK_BYTES));
-      return this.checked({ key: checkKey, first, isAtEnd }, input, stored);
+      return this.checked(runOf(checkKey, batch), input, stored);
     });
   }
 
@@ -83,10 +64,8 @@ export class CodecSteps {
   decrypted(stored: Chunks, key: Buffer, span?: Span): AsyncGenerator<Buffer> {
     const { pipeline, chunks, options } = this;
     return pipeline.ahead(batchesOf(stored, chunks, SEALED_BYTES), options, async (batch) => {
-      const { input, first, isLast } = batch;
-      const plain = await this.produce(DECRYPT,
-        { key, first: (span?.first ?? 0) + first, isAtEnd: isLast && (span?.isAtEnd ?? true) },
-        input, lengthOf(input));
+      const { input } = batch;
+      const plain = await this.produce(DECRYPT, runOf(key, batch, span), input, lengthOf(input));
       input.forEach(recycle);
       return plain;
     });

@@ -1,11 +1,15 @@
 /**
- * The steps of reading an age file from a target, for containers and the catalogue.
+ * The steps of reading and writing an age file on the event loop.
  */
 import { recycle } from '../../env/pipeline.js';
-import type { Range } from '../targets/target.js';
-import type { Decryptor, Header } from './age.js';
-import { parseHeader } from './age.js';
-import { undecodable } from './bytes.js';
+import { batchesOf } from '../targets/chunks.js';
+import type { Chunks, Range } from '../targets/target.js';
+import type { Header, Span } from './age.js';
+import { CHUNK_BYTES, SEALED_BYTES, decryptRun, encryptRun, parseHeader, runOf } from './age.js';
+import { undecodable } from './undecodable.js';
+
+/** The chunks of the payload that one write to the target carries. */
+const WRITE_CHUNKS = 16;
 
 /** @returns the header, and the stream after it. The caller closes `chunks`. */
 export async function readHeader(chunks: AsyncIterator<Uint8Array>):
@@ -25,10 +29,17 @@ Promise<{ header: Header; rest: AsyncIterable<Uint8Array> }> {
   return { header, rest: rest() };
 }
 
-export async function* decrypted(stored: AsyncIterable<Uint8Array>, decryptor: Decryptor):
-AsyncGenerator<Uint8Array> {
-  for await (const chunk of stored) yield* decryptor.update(chunk);
-  yield* decryptor.final();
+export async function* encrypted(plain: Chunks, key: Buffer): AsyncGenerator<Buffer> {
+  for await (const batch of batchesOf(plain, WRITE_CHUNKS, CHUNK_BYTES)) {
+    yield Buffer.concat([...encryptRun(runOf(key, batch), batch.input)]);
+  }
+}
+
+/** @param span without it, `stored` is a whole payload @throws BAD_ENCODING */
+export async function* decrypted(stored: Chunks, key: Buffer, span?: Span): AsyncGenerator<Buffer> {
+  for await (const batch of batchesOf(stored, 1, SEALED_BYTES)) {
+    yield* decryptRun(runOf(key, batch, span), batch.input);
+  }
 }
 
 /**

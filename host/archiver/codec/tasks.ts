@@ -4,9 +4,9 @@
  */
 import type { Task } from '../../env/pipeline.js';
 import { copyInto, lengthOf } from '../../env/pipeline/buffers.js';
+import { ByteQueue } from '../targets/chunks.js';
 import type { Run } from './age.js';
 import { decryptRun, encryptRun } from './age.js';
-import { ByteQueue } from './bytes.js';
 import { FRAME_BYTES, FrameSplitter, decodeFrame, encodeFrame } from './frames.js';
 
 function* decodeFrames(stored: readonly Buffer[]): Generator<Buffer> {

@@ -16,6 +16,7 @@
 import type { StreamHash, UploadDigest } from '../../env/pipeline.js';
 import { Pipeline, recycle } from '../../env/pipeline.js';
 import { groupBy } from '../../util/async.js';
+import { iteratorOf } from '../targets/chunks.js';
 import type { Range } from '../targets/target.js';
 import { ChunkJoiner, checksumLine, isChecksumsPath, trailer } from './container.js';
 import { longestAscending } from './subsequence.js';
@@ -70,8 +71,9 @@ function deadRuns(live: readonly Range[], source: StoredCopy): { start: number; 
   }).sort((a, b) => b.weight - a.weight).slice(0, GAPS_MAX).sort((a, b) => a.start - b.start);
 }
 
-/** Reads exact amounts from a stream, and hashes it. */
+/** Reads exact amounts from a stream, and counts and hashes it. */
 class Reader {
+  size = 0;
   private rest: Uint8Array = new Uint8Array(0);
 
   constructor(private readonly chunks: AsyncIterator<Uint8Array>, readonly hash: StreamHash) {}
@@ -103,6 +105,7 @@ class Reader {
       const next = await this.chunks.next();
       if (next.done === true) return false;
       this.rest = next.value;
+      this.size += next.value.length;
       this.hash.update(next.value);
       await this.hash.ready();
     }
@@ -167,17 +170,9 @@ class Position {
 export async function* repack(data: AsyncIterable<Uint8Array>, source: StoredCopy,
   live: readonly Range[], pipeline = new Pipeline()):
 AsyncGenerator<Uint8Array, StoredCopy & UploadDigest> {
-  const chunks = data[Symbol.asyncIterator]();
-  try {
-    return yield* rewrite(new Reader(chunks, pipeline.hash(source.size)),
-      new ChunkJoiner(pipeline, source.size), source, live);
-  } finally {
-    await chunks.return?.();
-  }
-}
-
-async function* rewrite(reader: Reader, out: ChunkJoiner, source: StoredCopy,
-  live: readonly Range[]): AsyncGenerator<Uint8Array, StoredCopy & UploadDigest> {
+  await using chunks = iteratorOf(data);
+  const reader = new Reader(chunks, pipeline.hash(source.size));
+  const out = new ChunkJoiner(pipeline, source.size);
   const runs = deadRuns(live, source);
   const unseen = new Set(live.map(({ offset, length }) => `${offset}+${length}`));
   const position = new Position(source.gaps);
@@ -268,37 +263,27 @@ export interface Scan {
 /** Reads a whole object and hashes each member. @throws BAD_CONTAINER */
 export async function scanContainer(data: AsyncIterable<Uint8Array>, pipeline = new Pipeline()):
 Promise<Scan> {
-  let size = 0;
-  const chunks = (async function* () {
-    for await (const chunk of data) {
-      size += chunk.length;
-      yield chunk;
-    }
-  })();
+  await using chunks = iteratorOf(data);
   const reader = new Reader(chunks, pipeline.hash(Infinity));
   const members: Scan['members'] = [];
-  try {
-    for (let start = 0; ;) {
-      const { bytes, path, ino, size: length } = await readHeaders(reader);
-      if (isChecksumsPath(path)) {
-        await reader.skipToEnd();
-        return { size, sha256: await reader.hash.digest(), members, end: start,
-          hashes: new Set(members.map((member) => member.sha256)) };
-      }
-      if (members.length === MEMBERS_MAX) throw corruptTar('too many members');
-      const hash = pipeline.hash(length);
-      for await (const piece of reader.take(length)) {
-        hash.update(piece);
-        recycle(piece);
-        await hash.ready();
-      }
-      await reader.read(padded(length) - length);
-      members.push({ start, offset: start + bytes.length, length, path, ino,
-        sha256: await hash.digest() });
-      start += bytes.length + padded(length);
+  for (let start = 0; ;) {
+    const { bytes, path, ino, size: length } = await readHeaders(reader);
+    if (isChecksumsPath(path)) {
+      await reader.skipToEnd();
+      return { size: reader.size, sha256: await reader.hash.digest(), members, end: start,
+        hashes: new Set(members.map((member) => member.sha256)) };
     }
-  } finally {
-    await chunks.return();
+    if (members.length === MEMBERS_MAX) throw corruptTar('too many members');
+    const hash = pipeline.hash(length);
+    for await (const piece of reader.take(length)) {
+      hash.update(piece);
+      recycle(piece);
+      await hash.ready();
+    }
+    await reader.read(padded(length) - length);
+    members.push({ start, offset: start + bytes.length, length, path, ino,
+      sha256: await hash.digest() });
+    start += bytes.length + padded(length);
   }
 }
 

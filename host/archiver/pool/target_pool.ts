@@ -24,7 +24,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import type { Log } from '../../observe/log.js';
-import { backoffMs } from '../../util/async.js';
+import { backoffMs, forEachLimit, hasMoreThan } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { PART_PREFIX } from '../catalogue/part.js';
@@ -51,7 +51,6 @@ import {
 import type { Target, Versions } from '../targets/target.js';
 import { TargetError, UnavailableError, failureOf } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import { locateAll } from './locate.js';
 import type { SlotKind } from './queue_slots.js';
 import { QueueSlots } from './queue_slots.js';
 import { ReadBacks } from './read_backs.js';
@@ -82,6 +81,7 @@ const FEATURES_VALID_MS = 60_000;
 const FEEDS_PER_DRIVE = 4;
 /** What each key adds to the stall limit of `locateAll`. */
 const LOCATE_KEY_MS = 10;
+const LOOKUPS_PARALLEL = 4;
 
 export interface Retries {
   /** For calls on `PooledTarget.io`. */
@@ -216,7 +216,7 @@ export class PooledTarget {
     this.runs = new WriteRuns({
       clock, share: spec.confirm === 'checksum' ? spec.confirmSample ?? 0 : 1,
       features: () => this.announced, isSpaceShort: () => pool.isSpaceShort,
-      locate: (keys) => locateAll(this, keys),
+      locate: (keys) => this.locateAll(keys),
       withSlot: (task) => this.withSlot(task, { urgent: true }),
     });
   }
@@ -258,10 +258,23 @@ export class PooledTarget {
     return this.queueSlots.isReading && !this.runs.isActive;
   }
 
-  /** For `locate.ts`, which also serves the targets without this feature. */
-  locateAll(keys: readonly string[]): Promise<Map<string, string>> {
-    return this.guard.call('other', keys.length * LOCATE_KEY_MS, (watch) =>
-      watch.call(this.raw.locateAll?.(keys) ?? Promise.resolve(new Map<string, string>())));
+  /**
+   * The known positions, by key. The first word of a position names the medium, and positions sort
+   * in tape order. That is only an optimisation, so a failure means that a position is unknown.
+   */
+  async locateAll(keys: readonly string[]): Promise<Map<string, string>> {
+    const positions = new Map<string, string>();
+    if (keys.length > 1 && (await this.features()).locateAll) {
+      const call = this.guard.call('other', keys.length * LOCATE_KEY_MS, (watch) =>
+        watch.call(this.raw.locateAll?.(keys) ?? Promise.resolve(positions)));
+      return await call.catch(() => positions);
+    }
+
+    await forEachLimit(keys, LOOKUPS_PARALLEL, async (key) => {
+      const position = await this.io.locate(key).catch(() => null);
+      if (position !== null) positions.set(key, position);
+    });
+    return positions;
   }
 
   /** See `Target.checkUploaded`. */
@@ -530,9 +543,7 @@ export class PooledTarget {
   private async checkHealth(): Promise<void> {
     await this.markerCheck.record(checkMarker(this.probeIo, this.archiveId, formOf(this.spec)));
     if (!this.guard.isOpen('list')) return;
-    const entries = this.probeIo.list(PART_PREFIX)[Symbol.asyncIterator]();
-    await entries.next();
-    await entries.return?.();
+    await hasMoreThan(this.probeIo.list(PART_PREFIX), 0);
   }
 
   succeeded(access: Access): void {

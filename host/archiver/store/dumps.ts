@@ -14,11 +14,12 @@
 import { createHash } from 'node:crypto';
 import { parseDate } from '../../env/calendar.js';
 import type { Random } from '../../env/random.js';
-import { Decryptor, Encryptor, plainBytesOf } from '../codec/age.js';
-import { isUndecodable, undecodable } from '../codec/bytes.js';
+import { plainBytesOf } from '../codec/age.js';
+import { isUndecodable, undecodable } from '../codec/undecodable.js';
 import { SEALED_HEADER_BYTES, newSeal, openSeal } from '../codec/seal.js';
-import { decrypted, readHeader } from '../codec/streams.js';
+import { decrypted, encrypted, readHeader } from '../codec/streams.js';
 import type { HeldTarget } from '../pool/target_pool.js';
+import { iteratorOf } from '../targets/chunks.js';
 import type { Chunks } from '../targets/target.js';
 import { TargetError } from '../targets/target.js';
 
@@ -91,13 +92,8 @@ AsyncGenerator<Uint8Array> {
     return;
   }
   const seal = await newSeal(codec.keys, { target: name, archive, key: sealedKey(key) }, random);
-  const encryptor = new Encryptor(seal.payloadKey);
   yield seal.header();
-  for await (const chunk of verified(data, sha256)) {
-    const stored = encryptor.update([chunk]);
-    if (stored.length > 0) yield stored;
-  }
-  yield encryptor.final();
+  yield* encrypted(verified(data, sha256), seal.payloadKey);
 }
 
 /** @throws TargetError, which is `missing` for a corrupt or forged dump */
@@ -105,19 +101,17 @@ export async function* readDump({ name, io, codec }: DumpTarget, archive: string
   { key, sha256, storedBytes }: Pick<StoredDump, 'key' | 'sha256' | 'storedBytes'>):
 AsyncGenerator<Uint8Array> {
   // With a range, S3 downloads in parallel, and a retry continues where the transfer has failed.
-  const chunks = io.get(key, { offset: 0, length: storedBytes })[Symbol.asyncIterator]();
+  await using chunks = iteratorOf(io.get(key, { offset: 0, length: storedBytes }));
   try {
     let plain: AsyncIterable<Uint8Array> = { [Symbol.asyncIterator]: () => chunks };
     if (codec?.keys != null) {
       const { header, rest } = await readHeader(chunks);
       const address = { target: name, archive, key: sealedKey(key) };
-      plain = decrypted(rest, new Decryptor(await openSeal(codec.keys, address, header)));
+      plain = decrypted(rest, await openSeal(codec.keys, address, header));
     }
     yield* verified(plain, sha256);
   } catch (e) {
     if (!isUndecodable(e)) throw e;
     throw new TargetError('missing', name, `${key} is corrupt: ${e.message}`);
-  } finally {
-    await chunks.return?.();
   }
 }

@@ -14,7 +14,7 @@ import type { GmacCheck, Pipeline } from '../../env/pipeline.js';
 import { recycle } from '../../env/pipeline.js';
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { isUndecodable } from '../codec/bytes.js';
+import { isUndecodable } from '../codec/undecodable.js';
 import type { Encoded } from '../codec/container_codec.js';
 import type { StoredCopy } from '../format/container_repack.js';
 import type { TargetSpec } from '../policy/policy.js';

@@ -15,7 +15,6 @@ import type { Clock } from '../../env/clock.js';
 import { forEachLimit, groupBy, inBatches, mapAhead } from '../../util/async.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
-import { locateAll } from '../pool/locate.js';
 import type { PooledTarget, TargetPool } from '../pool/target_pool.js';
 import type { ObjectId } from '../state/ledger.js';
 import type { Stop } from '../stop.js';
@@ -153,7 +152,7 @@ export class TapeOrder implements AsyncDisposable {
     for await (const batch of inBatches(this.distinctObjects(), LOCATE_KEYS)) {
       for (const [target, some] of groupBy(batch, (o) => this.d.targets.get(o.target))) {
         this.d.stop.check();
-        const known = await locateAll(target, some.map(({ key }) => key));
+        const known = await target.locateAll(some.map(({ key }) => key));
         for (const { key } of some) {
           const position = known.get(key) ?? '';
           const name = /^\S+(?= )/.exec(position)?.[0] ?? '';

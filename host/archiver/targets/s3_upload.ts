@@ -10,6 +10,7 @@
  *   - a failed upload is aborted, after its last request has ended
  */
 import { recycle } from '../../env/pipeline.js';
+import { batchesOf } from './chunks.js';
 import { S3Checksums } from './s3_checksums.js';
 import type { S3Client } from './s3_client.js';
 import { S3Error } from './s3_client.js';
@@ -25,30 +26,6 @@ const CLASS_REFUSAL = /StorageClass|^(?:InvalidArgument|InvalidRequest|NotImpl|A
 /** Leaves a fifth of the parts in reserve, because the size is only a hint. */
 export function partBytesFor(sizeHint = 0): number {
   return Math.max(PART_BYTES, Math.ceil(sizeHint / (0.8 * PARTS_MAX) / MIB) * MIB);
-}
-
-interface Part {
-  chunks: Uint8Array[];
-  isLast: boolean;
-}
-
-/** Groups a stream into parts without copying. Yields at least one, which may be empty. */
-async function* partsOf(data: Chunks, partBytes: number): AsyncGenerator<Part> {
-  let chunks: Uint8Array[] = [];
-  let bytes = 0;
-  for await (const chunk of data) {
-    for (let at = 0; at < chunk.length;) {
-      if (bytes === partBytes) {
-        yield { chunks, isLast: false };
-        [chunks, bytes] = [[], 0];
-      }
-      const piece = chunk.subarray(at, at + partBytes - bytes);
-      chunks.push(piece);
-      bytes += piece.length;
-      at += piece.length;
-    }
-  }
-  yield { chunks, isLast: true };
 }
 
 export class S3Uploader {
@@ -72,7 +49,7 @@ export class S3Uploader {
     let upload: Multipart | null = null;
     let nr = 0;
     try {
-      for await (const { chunks, isLast } of partsOf(data, partBytes)) {
+      for await (const { input: chunks, isLast } of batchesOf(data, 1, partBytes)) {
         if (isLast && upload === null && !isMultipart && !hasChecksums) {
           await this.create(headers, warm, (all) =>
             this.client.call({ method: 'PUT', key, headers: all, body: chunks, onProgress }));

@@ -147,7 +147,8 @@ export class Archive {
       }
       yield* writer.finish();
     })());
-    this.stored.set(container, { bytes, size: bytes.length, sha256: writer.sha256, gaps: [] });
+    this.stored.set(container,
+      { bytes, size: bytes.length, sha256: writer.stored.sha256, gaps: [] });
     for (const target of targets) await this.copy(container, target, '00');
     return segments as { [K in keyof T]: Segment };
   }

@@ -1,18 +1,8 @@
 /**
- * What the layers of the codec share: a queue that cuts a stream at other boundaries, and the error
- * for bytes that cannot be decoded.
+ * Reads a stream of chunks at other boundaries than its own.
  */
-import { ScoutfsError, assert } from '../../observe/errors.js';
-
-const BAD_ENCODING = 'BAD_ENCODING';
-
-export function undecodable(why: string): ScoutfsError {
-  return new ScoutfsError(BAD_ENCODING, 'EUCLEAN', { message: why });
-}
-
-export function isUndecodable(e: unknown): e is ScoutfsError {
-  return e instanceof ScoutfsError && e.code === BAD_ENCODING;
-}
+import { assert } from '../../observe/errors.js';
+import type { Chunks } from './target.js';
 
 export function joined(pieces: readonly Buffer[]): Buffer {
   return pieces.length === 1 ? pieces[0] as Buffer : Buffer.concat(pieces);
@@ -59,4 +49,32 @@ export class ByteQueue {
     this.length += length;
     return bytes;
   }
+}
+
+export interface Batch {
+  input: Buffer[];
+  /** The number of its first unit. */
+  first: number;
+  isLast: boolean;
+}
+
+/** Cuts a stream without copying. Only an empty stream has an empty batch. */
+export async function* batchesOf(data: Chunks, units: number, unitBytes: number):
+AsyncGenerator<Batch> {
+  const queue = new ByteQueue();
+  let first = 0;
+  for await (const chunk of data) {
+    queue.push(chunk);
+    for (; queue.length > units * unitBytes; first += units) {
+      yield { input: queue.pieces(units * unitBytes), first, isLast: false };
+    }
+  }
+  yield { input: queue.pieces(queue.length), first, isLast: true };
+}
+
+/** An iterator whose disposal closes the stream. */
+export function iteratorOf<T>(items: AsyncIterable<T>): AsyncIterator<T> & AsyncDisposable {
+  const iterator = items[Symbol.asyncIterator]();
+  const close = async (): Promise<void> => { await iterator.return?.(); };
+  return { next: () => iterator.next(), [Symbol.asyncDispose]: close };
 }
