@@ -13,10 +13,9 @@ import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { StateFiles, firstNeeded } from '../catalogue/state.js';
 import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
-import type { Copy, Ledger } from '../state/ledger.js';
+import type { Copy, Ledger, LedgerEntry } from '../state/ledger.js';
 import { countsForPolicy, isSameObject, ledgerEntries, readLedger, storedOf }
   from '../state/ledger.js';
-import type { LedgerEntry } from '../state/ledger_dirs.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { copyErrorOf, isBadObject } from '../store/objects.js';

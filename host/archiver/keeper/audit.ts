@@ -17,9 +17,10 @@ import { requestAudit } from '../state/audit_requests.js';
 import type { ValueOf } from '../state/family.js';
 import { STATE } from '../state/keys.js';
 import type { Ledger } from '../state/ledger.js';
-import { containerOfKey, containerTimeMs, isRetained, lackingTargets, readLedger }
-  from '../state/ledger.js';
-import { LEDGER_DIRS, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
+import {
+  LEDGER_DIRS, containerOfKey, containerTimeMs, isRetained, lackingTargets, ledgerDirs, ledgersIn,
+  readLedger,
+} from '../state/ledger.js';
 import { placementIdOf } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
 import { countKeys, saveKeyCounts } from '../store/key_needs.js';

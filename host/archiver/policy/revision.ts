@@ -10,7 +10,7 @@
  *   - a policy gets a new revision only by an administrator's choice, so a recovery from an old
  *     dump or kit does not make the newest kit look outdated
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import type { Policy } from './policy.js';
 
 const DIGEST_CHARS = 8;
@@ -29,9 +29,11 @@ export interface PolicyStamp extends Revised {
 
 export const NO_STAMP: PolicyStamp = { revision: 0, policyDigest: '', targetsDigest: '' };
 
-export function digestOf(value: Policy | readonly string[]): string {
-  return createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, DIGEST_CHARS);
-}
+/** Identifies a policy or a part of it. */
+export const idOf = (value: object): string => hash('sha256', JSON.stringify(value)).slice(0, 16);
+
+export const digestOf = (value: Policy | readonly string[]): string =>
+  idOf(value).slice(0, DIGEST_CHARS);
 
 export function targetsDigestOf(names: readonly string[]): string {
   return digestOf(names.toSorted());

@@ -63,9 +63,8 @@ function lockOf(f: Fields): ObjectLock | undefined {
     const ms = parseDuration(text);
     return ms !== null && ms >= LOCK_MS_MIN && ms <= LOCK_MS_MAX ? ms : null;
   }, 'a duration from 1s to 10y, such as 30d');
-  const mode = f.lock_mode?.parse((text) =>
-    (['COMPLIANCE', 'GOVERNANCE'] as const).find((each) => each === text.toUpperCase()) ?? null,
-  'compliance or governance') ?? 'COMPLIANCE';
+  const mode =
+    f.lock_mode?.choice(['COMPLIANCE', 'GOVERNANCE'], 'compliance or governance') ?? 'COMPLIANCE';
   return { periodMs, mode, ...f.lock_ignore && { ignored: periodOf(f.lock_ignore) } };
 }
 

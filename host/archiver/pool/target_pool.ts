@@ -580,7 +580,7 @@ export interface PoolOptions {
   /** By default, nothing is skipped. */
   skips?: Skips;
   /** Required for compressed and encrypted targets. */
-  codec?: CodecEnv;
+  codec?: CodecEnv | undefined;
   /** By default, one without threads. */
   pipeline?: Pipeline | undefined;
   /** By default, the pool has its own. */

@@ -13,9 +13,8 @@ import { U64Set } from '../../util/u64_set.js';
 import { endOf } from '../state/cursor.js';
 import type { ValueOf } from '../state/family.js';
 import { STATE } from '../state/keys.js';
-import { containerTimeMs } from '../state/ledger.js';
-import type { LedgerEntry } from '../state/ledger_dirs.js';
-import { LEDGER_DIRS } from '../state/ledger_dirs.js';
+import { LEDGER_DIRS, containerTimeMs } from '../state/ledger.js';
+import type { LedgerEntry } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import type { Live } from '../store/live_totals.js';
 

@@ -11,12 +11,12 @@
  */
 import type { Clock } from '../../env/clock.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { countOf, encodeJson, fieldsOf, listOf, nowMs, textOf }
-  from '../../observe/archive/stored.js';
+import { countOf, encodeJson, fieldsOf, nowMs, textOf } from '../../observe/archive/stored.js';
 import type { Log } from '../../observe/log.js';
 import { STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import { list, tuple } from './decoders.js';
 import { ON_STATE } from './xattrs.js';
 
 const NAME = ON_STATE.elapsed.xattr;
@@ -74,11 +74,7 @@ export function jumpText({ byMs }: Pick<ClockJump, 'byMs'>): string {
 function decode(f: Fields | null): Stored {
   const jump = f?.['jump'] == null ? null : fieldsOf(f['jump'], NAME);
   return {
-    boots: listOf(f?.['boots'] ?? [], NAME).map((entry): Reading => {
-      const [boot, uptimeMs, wallMs, ms] = listOf(entry, NAME);
-      return [textOf(boot, NAME), countOf(uptimeMs, NAME), countOf(wallMs, NAME),
-        countOf(ms, NAME)];
-    }),
+    boots: list(tuple(textOf, countOf, countOf, countOf))(f?.['boots'] ?? [], NAME),
     jump: jump && { byMs: Number(jump['byMs']), ms: countOf(jump['ms'], NAME) },
   };
 }

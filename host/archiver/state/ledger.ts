@@ -30,7 +30,7 @@
  */
 import type { Random } from '../../env/random.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { ARC, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of }
+import { ARC, countOf, decodeJson, encodeJson, fieldsOf, sha256Of, textOf, u64Of }
   from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Gap } from '../format/container_repack.js';
@@ -39,11 +39,14 @@ import { xattrRowOf } from '../volume/row.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import { list, tuple } from './decoders.js';
 import type { Marked } from './purge_marks.js';
 import { addMarks, decodeMarks } from './purge_marks.js';
 import { ON_LEDGER } from './xattrs.js';
 
 export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
+/** Passes take one directory at a time: it bounds their memory, and is their unit of progress. */
+export const LEDGER_DIRS = 256;
 export const DONE = ON_LEDGER.done.xattr;
 export const DEAD = ON_LEDGER.dead.xattr;
 const DIED = ON_LEDGER.died.xattr;
@@ -234,17 +237,14 @@ export function encodingOf(f: Fields, what: string): Encoding {
     size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what),
     stride: Math.max(1, countOf(f['stride'], what)), frames: textOf(f['frames'], what),
     ...age && { age: { header: textOf(age['header'], what),
-      recipients: listOf(age['recipients'], what).map((each) => textOf(each, what)) } },
+      recipients: list(textOf)(age['recipients'], what) } },
   };
 }
 
 function copyInfoOf(f: Fields, what: string): CopyInfo {
   return {
     size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what), cold: f['cold'] === true,
-    gaps: listOf(f['gaps'], what).map((gap) => {
-      const [offset, length] = listOf(gap, what);
-      return [countOf(offset, what), countOf(length, what)];
-    }),
+    gaps: list(tuple(countOf, countOf))(f['gaps'], what),
     written: countOf(f['written'], what), verified: countOf(f['verified'], what),
     ...f['packedFiles'] === undefined ? {} : { packedFiles: countOf(f['packedFiles'], what) },
     ...f['members'] !== undefined && { members: countOf(f['members'], what) },
@@ -372,20 +372,36 @@ export async function createLedgerFile(volume: Volume, id: bigint): Promise<bool
   return true;
 }
 
-/** The containers with their ledgers' inodes. */
-export async function* ledgerEntries(volume: Volume):
-AsyncGenerator<{ id: bigint; ino: bigint }, void, undefined> {
+export interface LedgerEntry {
+  id: bigint;
+  ino: bigint;
+}
+
+export const dirNrOf = (id: bigint): number => Number(id % BigInt(LEDGER_DIRS));
+
+/** The numbers of the ledger directories that exist, ascending. */
+export async function ledgerDirs(volume: Volume): Promise<number[]> {
+  const numbers: number[] = [];
   await using top = await volume.openPath(CONTAINERS_DIR);
-  for await (const { ino } of top?.entries() ?? []) {
-    await using dir = await volume.open(ino);
-    if (dir?.posix.type !== 'directory') continue;
-    const found: { id: bigint; ino: bigint }[] = [];
-    for await (const entry of dir.entries()) {
-      const id = entry.name.toString();
-      if (/^\d{1,20}$/.test(id)) found.push({ id: BigInt(id), ino: entry.ino });
-    }
-    yield* found;
+  for await (const { name } of top?.entries() ?? []) {
+    if (/^[0-9a-f]{2}$/.test(name.toString())) numbers.push(parseInt(name.toString(), 16));
   }
+  return numbers.sort((a, b) => a - b);
+}
+
+export async function ledgersIn(volume: Volume, dirNr: number): Promise<LedgerEntry[]> {
+  const found: LedgerEntry[] = [];
+  await using dir = await volume.openPath(ledgerDir(BigInt(dirNr)));
+  for await (const { name, ino } of dir?.posix.type === 'directory' ? dir.entries() : []) {
+    const id = /^\d{1,20}$/.test(name.toString()) ? BigInt(name.toString()) : null;
+    if (id !== null && dirNrOf(id) === dirNr) found.push({ id, ino });
+  }
+  return found;
+}
+
+/** The containers with their ledgers' inodes. */
+export async function* ledgerEntries(volume: Volume): AsyncGenerator<LedgerEntry, void, undefined> {
+  for (const dirNr of await ledgerDirs(volume)) yield* await ledgersIn(volume, dirNr);
 }
 
 /** The IDs of all containers. */
@@ -394,7 +410,7 @@ export async function* ledgerIds(volume: Volume): AsyncGenerator<bigint, void, u
 }
 
 export function lockOn({ locked }: Ledger, o: ObjectId): Lock | undefined {
-  return locked?.find(({ target, key }) => target === o.target && key === o.key);
+  return locked?.find((lock) => isSameObject(lock, o));
 }
 
 /**

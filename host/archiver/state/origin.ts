@@ -4,7 +4,8 @@
  *
  * Invariant: it names every earlier timeline, so a missing part cannot hide a fork.
  */
-import { countOf, fieldsOf, listOf, textOf } from '../../observe/archive/stored.js';
+import { countOf, fieldsOf, textOf } from '../../observe/archive/stored.js';
+import { dictionary, list } from './decoders.js';
 
 export interface Origin {
   /** For each timeline, the number of the last part that the tree includes or has discarded. */
@@ -18,11 +19,5 @@ export const NO_ORIGIN: Origin = { from: {}, open: [] };
 /** @throws EUCLEAN */
 export function decodeOrigin(value: unknown, what: string): Origin {
   const { from, open } = fieldsOf(value, what);
-  const numbers = Object.entries(fieldsOf(from, what))
-    .map(([timeline, number]) => [timeline, countOf(number, what)] as const);
-
-  return {
-    from: Object.fromEntries(numbers),
-    open: listOf(open, what).map((id) => textOf(id, what)),
-  };
+  return { from: dictionary(countOf)(from, what), open: list(textOf)(open, what) };
 }

@@ -6,8 +6,8 @@
  * It stays valid under every policy with the same placement id. Agents of earlier releases know
  * only `policy`, and replace it after any change of the policy; the others then follow them.
  */
-import { createHash } from 'node:crypto';
 import type { Policy } from '../policy/policy.js';
+import { idOf } from '../policy/revision.js';
 import { STATE } from './keys.js';
 import type { State } from './state.js';
 
@@ -35,7 +35,7 @@ export function placementIdOf({ rules, targets }: Policy): string {
       profile: undefined, sse: undefined, lock: undefined,
       confirm: undefined, confirmSample: undefined, verifySample: undefined }));
   const untimed = rules.map((rule) => ({ ...rule, afterMs: undefined }));
-  return createHash('sha256').update(JSON.stringify([untimed, places])).digest('hex').slice(0, 16);
+  return idOf([untimed, places]);
 }
 
 /** Of its cursor. */

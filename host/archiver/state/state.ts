@@ -28,6 +28,7 @@ import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import type { StateKey } from './family.js';
 import { STATE } from './keys.js';
+import { getMirrored } from './mirrored.js';
 
 /** `state` is last: the others exist once it does. */
 const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
@@ -127,14 +128,8 @@ async function restoreFiles(volume: Volume): Promise<void> {
 export async function readIdAndPolicy(volume: Volume):
 Promise<{ archiveId: ArchiveId; policyText: string }> {
   await checkDirectory(volume);
-  await using file = await volume.openPath(STATE_FILE);
   const read = async <T>(key: StateKey<T>): Promise<T> => {
-    let fields = file && await getJson(file, key.xattr);
-    if (fields === null) {
-      await using spare = await volume.openPath(SPARE_DIR);
-      fields = spare && await getJson(spare, key.xattr);
-    }
-
+    const fields = await getMirrored(volume, key.xattr);
     const value = fields === null ? null : key.decode(fields, key.name) ?? null;
     if (value === null) throw notInitialized();
     return value;

@@ -2,7 +2,6 @@
  * Everything that the manager's steps work with: the effects, the volume's state, and one policy
  * with its targets. A context never changes its policy; the agent makes a new context instead.
  */
-import { createHash } from 'node:crypto';
 import type { Clock } from '../../env/clock.js';
 import type { CodecIo } from '../../env/codec_io.js';
 import { Pipeline } from '../../env/pipeline.js';
@@ -20,6 +19,8 @@ import { WriterQueue } from '../catalogue/writer_queue.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
+import { idOf } from '../policy/revision.js';
+import type { PoolOptions } from '../pool/target_pool.js';
 import { TargetPool } from '../pool/target_pool.js';
 import type { Uptime } from '../state/elapsed.js';
 import type { ArchiveId, KeepHold, StoredPolicy } from '../state/state.js';
@@ -87,8 +88,7 @@ export function isAiling({ targets, stats }: Context): boolean {
 }
 
 function keysIdOf({ targets }: Policy): string {
-  const keys = targets.flatMap(({ name, encrypt }) => (encrypt ? [name, encrypt] : []));
-  return createHash('sha256').update(JSON.stringify(keys)).digest('hex').slice(0, 16);
+  return idOf(targets.flatMap(({ name, encrypt }) => (encrypt ? [name, encrypt] : [])));
 }
 
 export class Context implements Store, AsyncDisposable {
@@ -131,17 +131,12 @@ export class Context implements Store, AsyncDisposable {
     [this.policyText, this.keepHold] = [stored.text, stored.hold];
     this.policyRevision = stored.revision;
     this.policy = parsePolicy(Buffer.from(stored.text), 'the stored policy');
-    this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
-      .slice(0, 16);
+    this.policyId = idOf(this.policy);
     this.place = compileRules(this.policy);
-    this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
-      archive.id, clock, log, {
-        pipeline: this.pipeline, markers,
-        ...effects.codec && { codec: { io: effects.codec, random } },
-        // With a single target, a command has nothing else to do than to wait for it.
-        skips: { silent: mode !== 'command' || this.policy.targets.length > 1,
-          transfers: mode === 'agent' },
-      });
+    // With a single target, a command has nothing else to do than to wait for it.
+    const silent = mode !== 'command' || this.policy.targets.length > 1;
+    const skips = { silent, transfers: mode === 'agent' };
+    this.targets = this.openTargets(this.policy.targets, { markers, skips });
     const { host, pid } = effects.process;
     const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
     this.uptime = uptime;
@@ -181,11 +176,12 @@ export class Context implements Store, AsyncDisposable {
     }
   }
 
-  /** Targets as another policy has them. The caller closes them. */
-  openTargets(specs: readonly TargetSpec[]): TargetPool {
+  /** Also for targets as another policy has them. The caller closes them. */
+  openTargets(specs: readonly TargetSpec[], options?: PoolOptions): TargetPool {
     const { effects, pipeline, random } = this;
+    const codec = effects.codec && { io: effects.codec, random };
     return new TargetPool(specs, (spec) => effects.openTarget(spec), this.archive.id, this.clock,
-      this.log, { pipeline, ...effects.codec && { codec: { io: effects.codec, random } } });
+      this.log, { ...options, pipeline, codec });
   }
 
   now(): number {

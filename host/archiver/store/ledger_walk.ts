@@ -4,9 +4,8 @@
  * Invariant: the walk reads ahead, so its results can be arbitrarily old. A caller reads a ledger
  * again before it changes the ledger or an object.
  */
-import type { Ledger } from '../state/ledger.js';
+import type { Ledger, LedgerEntry } from '../state/ledger.js';
 import { LEDGER_PARTS, decodeLedger, ledgerEntries, ledgerXattrsIn } from '../state/ledger.js';
-import type { LedgerEntry } from '../state/ledger_dirs.js';
 import { readRows } from '../volume/row_pages.js';
 import type { Context } from './context.js';
 

@@ -8,8 +8,8 @@ import { isOlder } from '../../observe/archive/stored.js';
 import { U64Set } from '../../util/u64_set.js';
 import { SpillTable, directoryPrefix } from '../spill/spill_table.js';
 import { STATE } from '../state/keys.js';
-import { ledgerDir, ledgerPath } from '../state/ledger.js';
-import { LEDGER_DIRS, dirNrOf, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
+import { LEDGER_DIRS, dirNrOf, ledgerDir, ledgerDirs, ledgerPath, ledgersIn }
+  from '../state/ledger.js';
 import { referencedContainers } from '../state/members.js';
 import { TOTALS_ID } from '../state/record.js';
 import { ignoreUnlessFatal, isFatal } from '../stop.js';

@@ -11,13 +11,14 @@ import { mapAhead } from '../../util/async.js';
 import type { Maintained } from '../catalogue/maintain.js';
 import { verifyParts } from '../catalogue/verify_parts.js';
 import type { PooledTarget } from '../pool/target_pool.js';
-import type { Copy, Ledger } from '../state/ledger.js';
+import type { Copy } from '../state/ledger.js';
 import {
-  containerOfKey, isReadable, isRetained, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
+  containerOfKey, isAmong, isReadable, isRetained, ledgerIds, ledgerPath, objectName, readLedger,
+  storedOf,
 } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { ObjectEntry } from '../targets/target.js';
-import { UnavailableError, failureOf } from '../targets/target.js';
+import { UnavailableError, failureOf, unlessMissing } from '../targets/target.js';
 import { resolveAssumedHash } from './assumed_hash.js';
 import type { Context } from './context.js';
 import type { Health } from './objects.js';
@@ -147,23 +148,18 @@ export async function verifyCatalogue(ctx: Context): Promise<Maintained> {
   return ctx.catalogue.maintain({ keepMs: null, verify: true });
 }
 
-function namesObject(ledger: Ledger | null, target: string, key: string): boolean {
-  return ledger !== null && [...ledger.copies, ...ledger.uploads, ...ledger.old]
-    .some((o) => o.target === target && o.key === key);
-}
-
 /** Whether a listed object exists now, and no ledger names it. @throws TargetError */
 export async function isUnknown(ctx: Context, target: PooledTarget, key: string): Promise<boolean> {
   ctx.stop.check();
   const id = containerOfKey(key);
-  const isKnown = async (): Promise<boolean> =>
-    id !== null && namesObject(await readLedger(ctx.volume, id), target.name, key);
+  const isKnown = async (): Promise<boolean> => {
+    const ledger = id === null ? null : await readLedger(ctx.volume, id);
+    return ledger !== null &&
+      isAmong([...ledger.copies, ...ledger.uploads, ...ledger.old], { target: target.name, key });
+  };
   if (await isKnown()) return false;
   // It may have been deleted since the listing, or be between `put` and `copy`.
-  const exists = await target.io.stat(key).then(() => true, (e: unknown) => {
-    if (failureOf(e) !== 'missing') throw e;
-    return false;
-  });
+  const exists = await target.io.stat(key).catch(unlessMissing) !== null;
   return exists && !await isKnown();
 }
 

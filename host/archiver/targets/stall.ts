@@ -6,6 +6,7 @@
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
 import { backoffMs } from '../../util/async.js';
+import { iteratorOf } from './chunks.js';
 import { Latency } from './latency.js';
 import { MARKER_KEY } from './marker.js';
 import type { Chunks, PutOptions, Target } from './target.js';
@@ -58,12 +59,8 @@ export class StallWatch {
   }
 
   async *stream<T>(items: AsyncIterable<T>): AsyncGenerator<T, void> {
-    const iterator = items[Symbol.asyncIterator]();
-    try {
-      for (let next; (next = await this.call(iterator.next())).done !== true;) yield next.value;
-    } finally {
-      await iterator.return?.();
-    }
+    await using iterator = iteratorOf(items);
+    for (let next; (next = await this.call(iterator.next())).done !== true;) yield next.value;
   }
 
   /** The time that the source of an upload takes is not the target's. */

@@ -132,19 +132,6 @@ async function describe({ volume }: RowDeps, reads: readonly Read[], o: ReadOpti
   return unanswered.size === 0 ? reads.length : reads.findIndex((read) => unanswered.has(read));
 }
 
-/** @returns the bytes read */
-async function fill({ volume }: RowDeps, read: Read, o: ReadOptions): Promise<number> {
-  try {
-    const row = await withOpen(volume, read.ino, (file) => rowOf(volume, file, o));
-    read.result = row;
-    return row?.bytes ?? 0;
-  } catch (error) {
-    if (isFatal(error)) throw error;
-    read.result = { error };
-    return 0;
-  }
-}
-
 /** Opens the inodes that have no row yet, until `bytesMax` is passed. */
 async function fillAll(d: RowDeps, reads: readonly Read[], o: ReadOptions, bytesMax = Infinity):
 Promise<void> {
@@ -152,8 +139,13 @@ Promise<void> {
   const unread = o.batchOnly === true ? [] : reads.filter((read) => read.needsOpen);
   await forEachLimit(unread, d.tuning.fileParallel, async (read) => {
     if (bytes > bytesMax) return;
-    const readBytes = await fill(d, read, o);
-    bytes += readBytes;
+    try {
+      read.result = await withOpen(d.volume, read.ino, (file) => rowOf(d.volume, file, o));
+      bytes += read.result?.bytes ?? 0;
+    } catch (error) {
+      if (isFatal(error)) throw error;
+      read.result = { error };
+    }
   });
 }
 
