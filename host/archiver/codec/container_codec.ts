@@ -17,6 +17,7 @@ import type { Random } from '../../env/random.js';
 import { assert } from '../../observe/errors.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { Encoding } from '../state/ledger.js';
+import { iteratorOf } from '../targets/chunks.js';
 import type { Chunks, Range, Target } from '../targets/target.js';
 import type { Header } from './age.js';
 import {
@@ -107,28 +108,21 @@ export class ContainerCodec {
     const hash = this.pipeline.hash(known === undefined ? Infinity : 0);
     const description = new Description(hash);
     const steps = new CodecSteps(this.pipeline);
-    async function* source(): AsyncGenerator<Uint8Array> {
-      yield* known === undefined ? description.passing(stored) : stored;
+    await using chunks = iteratorOf(known === undefined ? description.passing(stored) : stored);
+    let data: AsyncIterable<Uint8Array> = chunks;
+    if (this.keys !== null) {
+      const { header, rest } = await readHeader(chunks);
+      const text = header.bytes.toString('base64');
+      // Otherwise a corrupt stanza would look like a wrong key.
+      if (text !== (known?.age?.header ?? text)) throw undecodable('its age header is altered');
+      const { key, recipient } = await this.open(header, known?.age?.recipients ?? []);
+      description.age = { header: text, recipients: [recipient] };
+      data = steps.decrypted(rest, key);
     }
-    const chunks = source();
-    try {
-      let data: AsyncIterable<Uint8Array> = chunks;
-      if (this.keys !== null) {
-        const { header, rest } = await readHeader(chunks);
-        const text = header.bytes.toString('base64');
-        // Otherwise a corrupt stanza would look like a wrong key.
-        if (text !== (known?.age?.header ?? text)) throw undecodable('its age header is altered');
-        const { key, recipient } = await this.open(header, known?.age?.recipients ?? []);
-        description.age = { header: text, recipients: [recipient] };
-        data = steps.decrypted(rest, key);
-      }
-      yield* steps.unframed(data, (frame) => {
-        description.table.add(lengthOf(frame.stored));
-        return true;
-      });
-    } finally {
-      await chunks.return(undefined);
-    }
+    yield* steps.unframed(data, (frame) => {
+      description.table.add(lengthOf(frame.stored));
+      return true;
+    });
     return known ?? description.finish(await hash.digest());
   }
 

@@ -12,6 +12,7 @@
 import { crc32, deflateRawSync, inflateRawSync } from 'node:zlib';
 import { lengthOf } from '../../env/pipeline/buffers.js';
 import { BLOCK_HEADER } from '../catalogue/part.js';
+import type { Encoding } from '../state/ledger.js';
 import { ByteQueue, joined } from '../targets/chunks.js';
 import type { Range } from '../targets/target.js';
 import { undecodable } from './undecodable.js';
@@ -153,12 +154,7 @@ export class FrameSplitter {
 }
 
 /** Where the frames of an object are. */
-export interface FrameTable {
-  /** The frames per entry. */
-  stride: number;
-  /** The stored length of each entry, as LEB128 numbers in Base64. */
-  frames: string;
-}
+type FrameTable = Pick<Encoding, 'stride' | 'frames'>;
 
 export class TableBuilder {
   private lengths: number[] = [];

@@ -12,7 +12,7 @@ import { undecodable } from './undecodable.js';
 const WRITE_CHUNKS = 16;
 
 /** @returns the header, and the stream after it. The caller closes `chunks`. */
-export async function readHeader(chunks: AsyncIterator<Uint8Array>):
+export async function readHeader(chunks: AsyncIterableIterator<Uint8Array>):
 Promise<{ header: Header; rest: AsyncIterable<Uint8Array> }> {
   let bytes = Buffer.alloc(0);
   let header: Header | null;
@@ -24,7 +24,7 @@ Promise<{ header: Header; rest: AsyncIterable<Uint8Array> }> {
   const unread = bytes.subarray(header.bytes.length);
   async function* rest(): AsyncGenerator<Uint8Array> {
     yield unread;
-    for (let next; (next = await chunks.next()).done !== true;) yield next.value;
+    yield* chunks;
   }
   return { header, rest: rest() };
 }

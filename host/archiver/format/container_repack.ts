@@ -40,9 +40,11 @@ export type Gap = readonly [offset: number, length: number];
 export interface StoredCopy {
   size: number;
   sha256: string;
+  /** ascending */
   gaps: readonly Gap[];
-  /** See `CopyInfo`. */
+  /** The number of members of the container as first written, if known. */
   members?: number | undefined;
+  /** The `namesHash` of those members. */
   names?: string | undefined;
 }
 

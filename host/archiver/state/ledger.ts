@@ -33,7 +33,7 @@ import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, decodeJson, encodeJson, fieldsOf, sha256Of, textOf, u64Of }
   from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Gap } from '../format/container_repack.js';
+import type { StoredCopy } from '../format/container_repack.js';
 import type { RowParts, XattrRow } from '../volume/row.js';
 import { xattrRowOf } from '../volume/row.js';
 import { STATE_DIR } from '../volume/state_paths.js';
@@ -85,32 +85,25 @@ export interface Encoding {
   /** Of the stored bytes. */
   size: number;
   sha256: string;
-  /** See `FrameTable`. */
+  /** The gzip frames per entry of the table. */
   stride: number;
+  /** The stored length of each entry, as LEB128 numbers in Base64. */
   frames: string;
   /** `header` is in Base64. */
   age?: { header: string; recipients: readonly string[] };
 }
 
-export interface CopyInfo {
-  /** Of the tar file. `storedOf` gives those of the object. */
-  size: number;
-  sha256: string;
+/** `size` and `sha256` are of the tar file. `storedOf` gives those of the object. */
+export interface CopyInfo extends StoredCopy {
   /** `sha256` is that of another copy (`store/assumed_hash.ts`). */
   assumed?: true | undefined;
   encoding?: Encoding | undefined;
-  /** ascending */
-  gaps: readonly Gap[];
   /** The object must be thawed before it is read. */
   cold: boolean;
   written: number;
   verified: number;
   /** The number of live files at the repack; another one is useless until that changes. */
   packedFiles?: number;
-  /** The number of members of the container as first written, if known. */
-  members?: number | undefined;
-  /** The `namesHash` of those members. */
-  names?: string | undefined;
   /** Since when its reads fail although its target answers (`store/unreadable.ts`). */
   failing?: number | undefined;
 }

@@ -2,157 +2,32 @@
  * Everything that the manager's steps work with: the effects, the volume's state, and one policy
  * with its targets. A context never changes its policy; the agent makes a new context instead.
  */
-import type { Clock } from '../../env/clock.js';
-import type { CodecIo } from '../../env/codec_io.js';
-import { Pipeline } from '../../env/pipeline.js';
-import type { Random } from '../../env/random.js';
-import type { Scratch } from '../../env/scratch.js';
-import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import type { Log } from '../../observe/log.js';
-import type { CatalogueDeps } from '../catalogue/catalogue.js';
-import { Catalogue } from '../catalogue/catalogue.js';
-import type { IndexLimits } from '../catalogue/index/indexer.js';
-import type { Processes } from '../catalogue/owner_record.js';
-import type { Spill } from '../spill/spill_table.js';
-import { WriterQueue } from '../catalogue/writer_queue.js';
-import { parsePolicy } from '../policy/parser.js';
-import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';
-import { compileRules } from '../policy/policy.js';
-import { idOf } from '../policy/revision.js';
-import type { PoolOptions } from '../pool/target_pool.js';
-import { TargetPool } from '../pool/target_pool.js';
-import type { Uptime } from '../state/elapsed.js';
-import type { ArchiveId, KeepHold, StoredPolicy } from '../state/state.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { Stats } from '../stats.js';
-import { Stop } from '../stop.js';
-import type { MarkerCache } from '../targets/marker_cache.js';
-import type { Target } from '../targets/target.js';
-import type { Tuning } from '../tuning.js';
-import { DEFAULT_TUNING, MINUTE_MS } from '../tuning.js';
-import type { Volume } from '../volume/volume.js';
+import { MINUTE_MS } from '../tuning.js';
 import { AgentWatch } from './heartbeat.js';
 import { Mender } from './mender.js';
-import type { Store } from './store.js';
-import type { FindTargetFiles } from './target_files.js';
+import type { Effects, Mode, OpenOptions } from './store.js';
+import { Store } from './store.js';
 import { TargetFiles } from './target_files.js';
 import { Unreadable } from './unreadable.js';
 
+export type { Effects, Mode };
+
 /** An ownership check is valid for this multiple of its duration. */
 const OWNER_CHECK_FACTOR = 20;
-
-export interface Effects {
-  volume: Volume;
-  clock: Clock;
-  random: Random;
-  log: Log;
-  /** Gets a line for each deleted container and catalogue part. By default `log.info` does. */
-  logDeletion?: (line: string) => void;
-  openTarget(spec: TargetSpec): Target;
-  /** By default, one without threads. */
-  pipeline?: Pipeline;
-  /** Required for compressed and encrypted targets. */
-  codec?: CodecIo;
-  /** The files on the volume that the targets need on this host. */
-  targetFiles?: FindTargetFiles;
-  /** Identifies this process in `status`. */
-  process: { host: string; pid: number };
-  processes?: Processes;
-  /** Counts towards `keep`. By default only the time within this process does. */
-  uptime?: () => Uptime;
-  /** For the large tables of a pass. Without it, they stay in memory. */
-  scratch?: Scratch;
-  tuning?: Partial<Tuning>;
-  catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
-  /** Without it, the keeper writes no index of the catalogue. */
-  index?: { scratch: Scratch; freeBytes?: () => Promise<number>; limits?: Partial<IndexLimits> };
-}
-
-/**
- * How a process treats a target that stalls. A `probe` skips silent targets, and an `agent` also
- * leaves stalled transfers running (`Skips`).
- */
-export type Mode = 'command' | 'probe' | 'agent';
-
-interface OpenOptions {
-  stats?: Stats;
-  mode?: Mode;
-  agentWatch?: AgentWatch;
-  markers?: MarkerCache | undefined;
-}
 
 /** Whether a target, or an agent's loop that frees space, is failing. */
 export function isAiling({ targets, stats }: Context): boolean {
   return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
 }
 
-function keysIdOf({ targets }: Policy): string {
-  return idOf(targets.flatMap(({ name, encrypt }) => (encrypt ? [name, encrypt] : [])));
-}
-
-export class Context implements Store, AsyncDisposable {
-  readonly volume: Volume;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Log;
-  readonly logDeletion: (line: string) => void;
-  readonly tuning: Tuning;
-  readonly spill: Spill;
-  readonly pipeline: Pipeline;
-  readonly policy: Policy;
-  readonly policyText: string;
-  /** As last seen, for restoring a lost state. Deletions ask `keepInForce`. */
-  keepHold: KeepHold | null;
-  /** As last seen: the same text can get a new revision. */
-  policyRevision: number;
-  /** Changes with the policy's meaning, not with its comments. */
-  readonly policyId: string;
-  readonly place: (file: FileFacts) => Placement;
-  readonly targets: TargetPool;
-  readonly catalogue: Catalogue;
-  readonly mender: Mender;
-  readonly uptime: () => Uptime;
-  readonly stop: Stop;
-  readonly reading = new Map<bigint, { offset: number; length: number }[]>();
-  readonly targetFiles: TargetFiles;
-  readonly unreadable: Unreadable;
+export class Context extends Store implements AsyncDisposable {
+  readonly unreadable = new Unreadable(this, this.mode === 'agent');
+  readonly mender = new Mender(this);
+  readonly targetFiles = new TargetFiles(this);
   private ownedUntilMs = -Infinity;
-
-  private constructor(readonly effects: Effects, readonly state: State,
-    readonly archive: ArchiveId, stored: StoredPolicy, readonly stats: Stats,
-    readonly mode: Mode, readonly agentWatch: AgentWatch, markers?: MarkerCache) {
-    const { volume, clock, random, log } = effects;
-    [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
-    this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
-    this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
-    this.pipeline = effects.pipeline ?? new Pipeline();
-    this.spill = { scratch: effects.scratch, chars: this.tuning.spillChars };
-    [this.policyText, this.keepHold] = [stored.text, stored.hold];
-    this.policyRevision = stored.revision;
-    this.policy = parsePolicy(Buffer.from(stored.text), 'the stored policy');
-    this.policyId = idOf(this.policy);
-    this.place = compileRules(this.policy);
-    // With a single target, a command has nothing else to do than to wait for it.
-    const silent = mode !== 'command' || this.policy.targets.length > 1;
-    const skips = { silent, transfers: mode === 'agent' };
-    this.targets = this.openTargets(this.policy.targets, { markers, skips });
-    const { host, pid } = effects.process;
-    const uptime = effects.uptime ?? (() => ({ boot: `${host}:${pid}`, ms: clock.monotonicMs() }));
-    this.uptime = uptime;
-    this.stop = new Stop(clock);
-    const queue = new WriterQueue({ ...effects, stop: this.stop,
-      heartbeatMs: this.tuning.heartbeatMs, turnLimitMs: () => this.targets.stepLimitMs });
-    this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
-      queue, targets: this.targets.all.map((target) => target.io), logDeletion: this.logDeletion,
-      keepMs: this.policy.keepMs, keysId: keysIdOf(this.policy),
-      processes: effects.processes, policyRevision: () => this.policyRevision,
-      ...effects.catalogue });
-    this.unreadable = new Unreadable(this, mode === 'agent');
-    this.mender = new Mender(this);
-    this.targetFiles = new TargetFiles(this, effects.targetFiles);
-    this.stop.onStop(() => { this.targets.close(); });
-  }
 
   /** @throws NOT_INITIALIZED */
   static open(effects: Effects, o: OpenOptions = {}): Promise<Context> {
@@ -174,18 +49,6 @@ export class Context implements Store, AsyncDisposable {
       await state[Symbol.asyncDispose]();
       throw e;
     }
-  }
-
-  /** Also for targets as another policy has them. The caller closes them. */
-  openTargets(specs: readonly TargetSpec[], options?: PoolOptions): TargetPool {
-    const { effects, pipeline, random } = this;
-    const codec = effects.codec && { io: effects.codec, random };
-    return new TargetPool(specs, (spec) => effects.openTarget(spec), this.archive.id, this.clock,
-      this.log, { ...options, pipeline, codec });
-  }
-
-  now(): number {
-    return nowMs(this.clock);
   }
 
   /**

@@ -103,7 +103,7 @@ AsyncGenerator<Uint8Array> {
   // With a range, S3 downloads in parallel, and a retry continues where the transfer has failed.
   await using chunks = iteratorOf(io.get(key, { offset: 0, length: storedBytes }));
   try {
-    let plain: AsyncIterable<Uint8Array> = { [Symbol.asyncIterator]: () => chunks };
+    let plain: AsyncIterable<Uint8Array> = chunks;
     if (codec?.keys != null) {
       const { header, rest } = await readHeader(chunks);
       const address = { target: name, archive, key: sealedKey(key) };

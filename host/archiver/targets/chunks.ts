@@ -72,9 +72,12 @@ AsyncGenerator<Batch> {
   yield { input: queue.pieces(queue.length), first, isLast: true };
 }
 
-/** An iterator whose disposal closes the stream. */
-export function iteratorOf<T>(items: AsyncIterable<T>): AsyncIterator<T> & AsyncDisposable {
+/** An iterator that closes the stream when it is disposed of, and not when a loop ends early. */
+export function iteratorOf<T>(items: AsyncIterable<T>): AsyncIterableIterator<T> & AsyncDisposable {
   const iterator = items[Symbol.asyncIterator]();
-  const close = async (): Promise<void> => { await iterator.return?.(); };
-  return { next: () => iterator.next(), [Symbol.asyncDispose]: close };
+  return {
+    next: () => iterator.next(),
+    [Symbol.asyncIterator]() { return this; },
+    async [Symbol.asyncDispose]() { await iterator.return?.(); },
+  };
 }

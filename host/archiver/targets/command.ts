@@ -49,14 +49,16 @@ interface ReadOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** One run of the program. */
-class Run {
+/** One run of the program. Its disposal kills the program. */
+class Run implements Disposable {
   /** Set by a keep-alive. */
   aliveUntilMs = -Infinity;
 
   constructor(private readonly target: string, private readonly what: string,
     private readonly child: Child, private readonly watchdog: Watchdog,
-    private readonly mayBeUnavailable: boolean) {}
+    private readonly mayBeUnavailable: boolean, private readonly runs: Set<Run>) {
+    runs.add(this);
+  }
 
   error(kind: TargetFailure, detail: string): TargetError {
     return new TargetError(kind, this.target, `${this.what}: ${detail}`);
@@ -113,6 +115,11 @@ class Run {
 
   stop(): void {
     this.child.kill();
+  }
+
+  [Symbol.dispose](): void {
+    this.stop();
+    this.runs.delete(this);
   }
 
   private wait<T>(call: Promise<T>): Promise<T> {
@@ -256,15 +263,12 @@ export class CommandTarget implements Target {
   /** Runs an optional verb. @returns null after any failure */
   private async query<T>(verb: string, timeoutMs: number, parse: (text: string) => T):
   Promise<T | null> {
-    let run: Run | undefined;
     try {
-      run = this.start([verb]);
+      using run = this.start([verb]);
       return parse(String(await new Watchdog(this.name, this.env.clock, timeoutMs)
         .wait(verb, collect(run.output(), LINE_BYTES_MAX))));
     } catch {
       return null;
-    } finally {
-      if (run !== undefined) this.end(run);
     }
   }
 
@@ -274,42 +278,32 @@ export class CommandTarget implements Target {
     try {
       const child = this.env.io.spawn(this.spec.command, args, { SCOUTFS_TARGET: this.name });
       const run = new Run(this.name, what, child, this.watchdog,
-        this.spec.sequential === true && args[0] === 'get');
+        this.spec.sequential === true && args[0] === 'get', this.runs);
       if (this.hasQueue) {
         child.onKeepAlive(() => {
           run.aliveUntilMs = this.env.clock.monotonicMs() + this.spec.timeoutMs;
           onProgress?.();
         });
       }
-      this.runs.add(run);
       return run;
     } catch (e) {
       throw startError(this.name, what, e);
     }
   }
 
-  private end(run: Run): void {
-    run.stop();
-    this.runs.delete(run);
-  }
-
   private async feed(verb: string, key: string, data: Chunks, onProgress?: () => void):
   Promise<void> {
-    const run = this.start([verb, key], onProgress);
-    try {
-      run.discardOutput();
-      const isComplete = await run.send(data);
-      await run.finish(verb === 'put' ? 'down' : 'missing');
-      if (!isComplete) throw run.error('down', 'exited before it had read all of its input');
-    } finally {
-      this.end(run);
-    }
+    using run = this.start([verb, key], onProgress);
+    run.discardOutput();
+    const isComplete = await run.send(data);
+    await run.finish(verb === 'put' ? 'down' : 'missing');
+    if (!isComplete) throw run.error('down', 'exited before it had read all of its input');
   }
 
   private async *read(args: readonly string[], { input, onProgress, signal }: ReadOptions = {}):
   AsyncGenerator<Uint8Array> {
     signal?.throwIfAborted();
-    const run = this.start(args, onProgress);
+    using run = this.start(args, onProgress);
     const cancel = (): void => { run.stop(); };
     // A program without a queue may be moving a cartridge itself.
     if (this.hasQueue) signal?.addEventListener('abort', cancel);
@@ -320,7 +314,6 @@ export class CommandTarget implements Target {
       throw e;
     } finally {
       signal?.removeEventListener('abort', cancel);
-      this.end(run);
     }
   }
 }
