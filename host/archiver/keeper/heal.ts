@@ -369,7 +369,7 @@ export class Healer {
       if (failureOf(e) === null && await verifyCopy(ctx, id, source) === 'bad') return 'bad';
       if (failureOf(e) === null) throw e;
       if (failureOf(e) !== 'cold') await ctx.unreadable.note(id, source, e);
-      else if (source.cold) await stager.fetcher.thaw(from, source, 'repair');
+      else if (source.cold) await stager.fetcher.thaws.request(from, source, 'repair');
       else await updateCopy(ctx, id, source, { cold: true });
       return 'unreadable';
     }

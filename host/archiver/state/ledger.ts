@@ -188,8 +188,10 @@ export function intoName(id: bigint): string {
   return `${ON_LEDGER.into.xattr}${id}`;
 }
 
+export const objectKey = ({ target, key }: ObjectId): string => `${target}:${key}`;
+
 export function objectName(fact: 'put' | 'copy' | 'bad' | 'old' | 'locked', o: ObjectId): string {
-  return `${ARC}${fact}.${o.target}:${o.key}`;
+  return `${ARC}${fact}.${objectKey(o)}`;
 }
 
 /** @returns null unless the xattr describes a copy */

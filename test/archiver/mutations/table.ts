@@ -368,7 +368,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['store/fetch.js', 'this.d.isOnlineOnly === true', 'false', ' && spec']] },
   { name: 'the history view thaws',
     test: ['view/contents_agent', 'nothing is thawed after a lifecycle rule'],
-    edits: [['store/fetch.js', 'this.d.isOnlineOnly === true', 'false', ')']] },
+    edits: [['store/thaws.js', 'this.d.isOnlineOnly === true', 'false', ')']] },
   { name: 'a recovery puts no original back',
     test: ['forks_usable.slow', 'only the volume has the repack'],
     edits: [['recovery/originals.js', 'windows.isEmpty', 'true']] },
