@@ -127,7 +127,7 @@ export class OnlinePass {
     // One call reads at most what the rate allows in a second.
     const inodesMax = Math.min(ctx.tuning.callInodes,
       Math.ceil(verifyOnlineOf(ctx.policy).bytesPerSec / BATCH_DATA_BYTES_MAX));
-    for (const group of (await ctx.catalogue.groups()).from(groupOf(from))) {
+    for (const group of (await ctx.catalogue.state()).groups.from(groupOf(from))) {
       const first = BigInt(Math.max(from, firstOfGroup(group)));
       if (shareOf(first) !== share) continue;
       for await (const inos of inBatches(await ctx.volume.allocatedInos(first), inodesMax)) {

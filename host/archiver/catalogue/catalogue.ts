@@ -20,18 +20,14 @@
 import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, errnoError, publicError } from '../../observe/errors.js';
 import type { Elapsed } from '../state/elapsed.js';
-import type { Tenure } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
-import type { CallOptions, Target } from '../targets/target.js';
+import type { CallOptions } from '../targets/target.js';
 import { Children } from './children.js';
 import type { PartLimits } from './collector.js';
 import { PART_LIMITS } from './collector.js';
-import type { TargetCoverage } from './coverage.js';
-import {
-  PartEntries, coverageOfTargets, fullTargets, isOnTarget, newestComplete,
-} from './coverage.js';
+import type { EntryCache, TargetCoverage } from './coverage.js';
+import { Listing, fullTargets } from './coverage.js';
 import { takeOver } from './enter_parts.js';
-import type { InoSet } from './ino_set.js';
 import type { JournalProgress } from './journal.js';
 import type { Listing as Names, Prepared } from './lister.js';
 import { prepareListing } from './lister.js';
@@ -41,7 +37,7 @@ import type { Needs, NeedsOptions } from './needs.js';
 import { needsOf } from './needs.js';
 import type { JudgeDeps } from './ownership.js';
 import { DRILL_TEXT, OWNERSHIP_PARTS, judgeByTargets, judgeOwnership } from './ownership.js';
-import { numberOfId, parsePartKey, partKey } from './part.js';
+import { nameOfId, numberOfId } from './part.js';
 import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { Background } from './scan.js';
@@ -118,15 +114,6 @@ interface WriteOptions {
   checkStop?: () => void;
 }
 
-/** Every part that `state` names as confirmed was written before `store` was listed. */
-interface Listing {
-  state: CatalogueState;
-  store: PartStore;
-  /** False if older parts were left out. */
-  isWhole: boolean;
-  tenure: Tenure;
-}
-
 interface OwnerCheck extends CallOptions {
   /** The caller is going to write the owner record, so a pending takeover counts as ownership. */
   isTakingOver?: boolean;
@@ -141,7 +128,7 @@ export interface Contradiction {
 export class Catalogue {
   /** This process is the `adopt` for which all others wait (`state/recovery.ts`). */
   isAdopting = false;
-  private readonly entries = new PartEntries();
+  private readonly entries: EntryCache = { floor: 0, entries: new Map() };
   private readonly journalProgress: JournalProgress = new Map();
   private readonly pinned = new Set<number>();
   /** The last pass of `maintain` over all parts that has left them on every target. */
@@ -235,11 +222,12 @@ export class Catalogue {
   async survey(): Promise<Survey> {
     await using files = await StateFiles.open(this.d.volume);
     const recent = await this.listAsOwner(files, ({ base }) => base ?? 0);
-    const { state, store } = recent.isWhole || await this.hasChainEverywhere(files, recent) ? recent
-      : await this.listAsOwner(files);
+    const listing =
+      recent.isWhole || await recent.hasChainEverywhere() ? recent : await this.listAsOwner(files);
+    const { state } = listing;
     const failed = new Set(state.failed);
     return {
-      targets: await this.coverageIn(files, state, store),
+      targets: await listing.coverage(this.d.volume, this.d.targets),
       hasFlaws: failed.size > 0 || !state.incomplete.isEmpty,
       isFlawed: (ino) => failed.has(Number(ino)) || state.incomplete.has(Number(ino)),
     };
@@ -247,8 +235,7 @@ export class Catalogue {
 
   /** Counts the time that has passed, and logs a jump of the clock. */
   async tick(): Promise<Elapsed> {
-    await using files = await StateFiles.open(this.d.volume);
-    return await tick(this.d, await files.read());
+    return tick(this.d, await this.state());
   }
 
   /** The highest sequence number that has been covered for this long; 0 if there is none. */
@@ -267,18 +254,18 @@ export class Catalogue {
    */
   async needs(o: Omit<NeedsOptions, 'headId' | 'warn'>, target?: string): Promise<Needs | null> {
     await using files = await StateFiles.open(this.d.volume);
-    const { state, store } = await this.listAsOwner(files);
+    const listing = await this.listAsOwner(files);
+    const { state, store } = listing;
     if (state.head === null || state.base === null) return null;
     for (let n = state.floor; store.unreachable.length > 0 && n < state.next; n++) {
-      const entry = await this.entries.get(files, state, n);
+      const entry = await listing.entryOf(n);
       if (entry?.confirmed !== true || store.find(entry.ids[0] ?? '') !== undefined) continue;
       if ((await files.part(n))?.expired === true) continue;
       throw errnoError('EAGAIN', `nothing is deleted while catalogue part ${n} cannot be read: `
         + store.unreachable.join('; '));
     }
-    const entryOf = (n: number): Promise<PartEntry | null> => this.entries.get(files, state, n);
     const headId = target === undefined ? state.head
-      : (await entryOf(await newestComplete(entryOf, state, store, target)))?.ids[0];
+      : (await listing.entryOf(await listing.newestComplete(target)))?.ids[0];
     return headId === undefined ? null : await needsOf(this.skippingUnreadable(store),
       { ...o, headId, warn: (message) => { this.d.log.warn(message); } });
   }
@@ -298,12 +285,6 @@ export class Catalogue {
   /** The targets that had no space for the last part that they were sent. */
   fullTargets(): Promise<string[]> {
     return fullTargets(this.d.volume);
-  }
-
-  /** Includes the group of every inode that the catalogue has. */
-  async groups(): Promise<InoSet> {
-    await using files = await StateFiles.open(this.d.volume);
-    return (await files.read()).groups;
   }
 
   list(): Promise<PartStore> {
@@ -382,8 +363,8 @@ export class Catalogue {
     const timeMs = nowMs(this.d.clock);
     const list = (): Promise<Listing> => this.listForMaintenance(files, o);
     let listing = await list();
-    const repair = (from: Listing): Promise<Maintenance> => this.repair(files, listing = from, o);
-    const lacking = o.verify === true ? 0 : await this.countLacking(files, listing);
+    const repair = (from: Listing): Promise<Maintenance> => this.repair(listing = from, o);
+    const lacking = o.verify === true ? 0 : await this.countLacking(listing);
     const isBulk = lacking > FILLED_IN_TURN_MAX;
     // A target that is slower than the writers catches up only while they wait.
     const isLastRound = !isBulk || lacking >= lackedBefore;
@@ -425,12 +406,13 @@ export class Catalogue {
   }
 
   /** The parts that a reachable target lacks; 0 unless one of them is in the current chain. */
-  private async countLacking(files: StateFiles, { state, store }: Listing): Promise<number> {
+  private async countLacking(listing: Listing): Promise<number> {
+    const { state, store } = listing;
     let count = 0;
     let newest = 0;
     for (const { number, replicas } of store.parts) {
       if (store.reachable.every((each) => replicas.some(({ target }) => target === each))) continue;
-      const entry = await this.entries.get(files, state, number);
+      const entry = await listing.entryOf(number);
       if (entry?.expired === true || isUploading(this.d, entry)) continue;
       count++;
       newest = number;
@@ -438,29 +420,22 @@ export class Catalogue {
     return newest >= (state.base ?? 0) ? count : 0;
   }
 
-  private async repair(files: StateFiles, listing: Listing, o: MaintainOptions):
-  Promise<Maintenance> {
-    const { state, store, isWhole } = listing;
-    if (isWhole) this.wholePass = null;
-    const pass = new Maintenance(this.d, files, state, store, {
-      floor: isWhole ? await this.floorOf(files, listing, o) : state.floor, pinned: this.pinned,
-      entryOf: (number) => this.entries.get(files, state, number),
-      coverage: () => this.coverageIn(files, state, store),
-      upToDate: () => this.targetsWithParts(files, listing, firstNeeded(state) ?? state.next),
-    });
+  private async repair(listing: Listing, o: MaintainOptions): Promise<Maintenance> {
+    if (listing.isWhole) this.wholePass = null;
+    const floor = listing.isWhole ? await this.floorOf(listing, o) : listing.state.floor;
+    const pass = new Maintenance(this.d, listing, floor, this.pinned);
     await pass.repair(o);
     return pass;
   }
 
   async status(): Promise<CatalogueStatus> {
-    await using files = await StateFiles.open(this.d.volume);
-    const state = await files.read();
+    const state = await this.state();
     const { head } = state;
     const incomplete: number[] = [];
     for (const ino of state.incomplete) if (incomplete.push(ino) === INCOMPLETE_SHOWN_MAX) break;
     return {
       part: head === null ? null : numberOfId(head),
-      partMs: head === null ? null : parsePartKey(partKey(head))?.timeMs ?? null,
+      partMs: head === null ? null : nameOfId(head).timeMs,
       coveredSeq: state.base === null ? 0n : coveredSeq(state),
       baseMs: state.base === null ? null : state.baseMs,
       scanning: state.scan !== null, failed: state.failed, incomplete,
@@ -469,7 +444,7 @@ export class Catalogue {
   }
 
   /** The lowest part number that `keep` protects. */
-  private async floorOf(files: StateFiles, { state, tenure }: Listing, { keepMs }: MaintainOptions):
+  private async floorOf({ files, state, tenure }: Listing, { keepMs }: MaintainOptions):
   Promise<number> {
     if (keepMs === null || tenure.inheritedMs > 0) return state.floor;
     const expired = await this.coversAt(files, state, keepMs);
@@ -487,10 +462,9 @@ export class Catalogue {
     const listing = await this.listAsOwner(files, firstOf, { isRoutine });
     if (listing.isWhole) return listing;
     const { state, store } = listing;
-    const complete = await this.targetsWithParts(files, listing, firstOf(state));
+    const complete = await listing.targetsWithParts(firstOf(state));
     const isIdle = complete.length === store.reachable.length &&
-      await this.hasChainEverywhere(files, listing) &&
-      await this.floorOf(files, listing, o) === state.floor;
+      await listing.hasChainEverywhere() && await this.floorOf(listing, o) === state.floor;
     return isIdle ? listing : this.listAsOwner(files);
   }
 
@@ -503,35 +477,8 @@ export class Catalogue {
   /** The targets that list every confirmed part from a number on. @throws NOT_OWNER */
   private async upToDate(files: StateFiles, from: number): Promise<Destination> {
     const listing = await this.listAsOwner(files, () => from);
-    const targets = await this.targetsWithParts(files, listing, from);
+    const targets = await listing.targetsWithParts(from);
     return { targets, errors: [...listing.store.unreachable], timeline: listing.tenure.timeline };
-  }
-
-  private async targetsWithParts(files: StateFiles, { state, store }: Listing, from: number):
-  Promise<Target[]> {
-    let targets = store.reachable;
-    for (let number = from; number < state.next; number++) {
-      const entry = await this.entries.get(files, state, number);
-      if (entry?.confirmed !== true) continue;
-      const part = store.find(entry.ids[0] ?? '');
-      targets = targets.filter(({ name }) => isOnTarget(part, entry, name));
-    }
-    return targets;
-  }
-
-  private coverageIn(files: StateFiles, state: CatalogueState, store: PartStore):
-  Promise<Map<string, TargetCoverage>> {
-    return coverageOfTargets(this.d.volume, this.d.targets.map((target) => target.name),
-      (number) => this.entries.get(files, state, number), state, store);
-  }
-
-  private async hasChainEverywhere(files: StateFiles, { state, store }: Listing): Promise<boolean> {
-    const entryOf = (n: number): Promise<PartEntry | null> => this.entries.get(files, state, n);
-    const chain = { ...state, floor: state.base ?? state.floor };
-    for (const { name } of store.reachable) {
-      if (await newestComplete(entryOf, chain, store, name) === 0) return false;
-    }
-    return true;
   }
 
   /**
@@ -561,11 +508,11 @@ export class Catalogue {
     if (refusal !== null) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: refusal });
     if (!hasLostState) {
       await confirmHead(this.d, files, state);
-      return { state, store, isWhole, tenure };
+      return new Listing(files, state, store, isWhole, tenure, this.entries);
     }
     if (!isWhole) return listAll();
     this.d.log.warn('catalogue: its state in the volume was lost; starting a new base');
     await takeOver(this.d, store);
-    return { state: await files.read(), store, isWhole, tenure };
+    return new Listing(files, await files.read(), store, isWhole, tenure, this.entries);
   }
 }

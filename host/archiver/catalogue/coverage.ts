@@ -8,7 +8,9 @@
  * Invariant: a listing overrides the stored number, which serves only while the target is down.
  */
 import { countOf, encodeJson } from '../../observe/archive/stored.js';
+import type { Tenure } from '../state/tenure.js';
 import { ON_CATALOGUE } from '../state/xattrs.js';
+import type { Target } from '../targets/target.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { numberOfId } from './part.js';
@@ -64,58 +66,84 @@ boolean {
 }
 
 /** The entries of the parts before the newest never change, and every release batch needs them. */
-export class PartEntries {
-  private readonly cache = new Map<number, PartEntry | null>();
-  private floor = 0;
+export interface EntryCache {
+  floor: number;
+  entries: Map<number, PartEntry | null>;
+}
 
-  /** A part that was confirmed after `state` counts as unconfirmed: a listing can lack it. */
-  async get(files: StateFiles, state: CatalogueState, number: number): Promise<PartEntry | null> {
-    if (state.head !== null && number > numberOfId(state.head)) {
+/** A listing of the targets, compared with the parts that the volume has entered. */
+export class Listing {
+  /**
+   * @param state read before `store` was listed, which therefore has every confirmed part
+   * @param isWhole false if older parts were left out
+   */
+  constructor(readonly files: StateFiles, readonly state: CatalogueState, readonly store: PartStore,
+    readonly isWhole: boolean, readonly tenure: Tenure, private readonly cache: EntryCache) {}
+
+  /** A part that was confirmed after `state` counts as unconfirmed: the listing can lack it. */
+  async entryOf(number: number): Promise<PartEntry | null> {
+    const { cache, files, state: { floor, head } } = this;
+    if (head !== null && number > numberOfId(head)) {
       const entry = await files.part(number);
       return entry && { ...entry, confirmed: false };
     }
-    if (state.floor !== this.floor) this.cache.clear();
-    this.floor = state.floor;
-    const cached = this.cache.get(number);
+    if (floor !== cache.floor) cache.entries.clear();
+    cache.floor = floor;
+    const cached = cache.entries.get(number);
     if (cached !== undefined) return cached;
     const entry = await files.part(number);
-    if (state.head !== null && number < numberOfId(state.head)) this.cache.set(number, entry);
+    if (head !== null && number < numberOfId(head)) cache.entries.set(number, entry);
     return entry;
   }
-}
 
-/** The newest part that a target has together with all parts that it needs; 0 if there is none. */
-export async function newestComplete(entryOf: (number: number) => Promise<PartEntry | null>,
-  state: CatalogueState, store: PartStore, name: string): Promise<number> {
-  let newest: { number: number; base: number } | null = null;
-  for (let number = numberOfId(state.head ?? '0'); number >= state.floor; number--) {
-    const entry = await entryOf(number);
-    if (entry?.confirmed === true) {
-      if (!isOnTarget(store.find(entry.ids[0] ?? ''), entry, name)) newest = null;
-      else if (entry.covers !== undefined) newest ??= { number, base: entry.covers.base };
+  /** The newest part that a target has together with all parts that it needs; 0 for none. */
+  async newestComplete(name: string, floor = this.state.floor): Promise<number> {
+    let newest: { number: number; base: number } | null = null;
+    for (let number = numberOfId(this.state.head ?? '0'); number >= floor; number--) {
+      const entry = await this.entryOf(number);
+      if (entry?.confirmed === true) {
+        if (!isOnTarget(this.store.find(entry.ids[0] ?? ''), entry, name)) newest = null;
+        else if (entry.covers !== undefined) newest ??= { number, base: entry.covers.base };
+      }
+      if (newest !== null && number <= newest.base) return newest.number;
     }
-    if (newest !== null && number <= newest.base) return newest.number;
+    return 0;
   }
-  return 0;
-}
 
-/**
- * Judges each named target, and stores the result for the time when it is down.
- * @param state read before `store` was listed
- */
-export async function coverageOfTargets(volume: Volume, names: readonly string[],
-  entryOf: (number: number) => Promise<PartEntry | null>, state: CatalogueState, store: PartStore):
-Promise<Map<string, TargetCoverage>> {
-  await using file = await openStateFile(volume, 'catalogue');
-  const coverage = new Map<string, TargetCoverage>();
-  for (const name of names) {
-    const stored = await readSeenPart(file, name);
-    const isListed = store.reachable.some((target) => target.name === name);
-    const part = isListed ? await newestComplete(entryOf, state, store, name) : stored;
-    if (part !== stored) await file.setXattr(SEEN + name, encodeJson({ part }));
-    const covers = firstNeeded(state) === null ? undefined : (await entryOf(part))?.covers;
-    coverage.set(name, { seq: covers?.seq ?? 0n, failed: covers?.failed ?? [],
-      base: isListed ? covers?.base ?? 0 : 0 });
+  async hasChainEverywhere(): Promise<boolean> {
+    const { base, floor } = this.state;
+    for (const { name } of this.store.reachable) {
+      if (await this.newestComplete(name, base ?? floor) === 0) return false;
+    }
+    return true;
   }
-  return coverage;
+
+  /** The targets that list every confirmed part from a number on. */
+  async targetsWithParts(from: number): Promise<Target[]> {
+    let targets = this.store.reachable;
+    for (let number = from; number < this.state.next; number++) {
+      const entry = await this.entryOf(number);
+      if (entry?.confirmed !== true) continue;
+      const part = this.store.find(entry.ids[0] ?? '');
+      targets = targets.filter(({ name }) => isOnTarget(part, entry, name));
+    }
+    return targets;
+  }
+
+  /** Judges each target, and stores the result for the time when it is down. */
+  async coverage(volume: Volume, targets: readonly Target[]): Promise<Map<string, TargetCoverage>> {
+    const { state, store } = this;
+    await using file = await openStateFile(volume, 'catalogue');
+    const coverage = new Map<string, TargetCoverage>();
+    for (const { name } of targets) {
+      const stored = await readSeenPart(file, name);
+      const isListed = store.reachable.some((target) => target.name === name);
+      const part = isListed ? await this.newestComplete(name) : stored;
+      if (part !== stored) await file.setXattr(SEEN + name, encodeJson({ part }));
+      const covers = firstNeeded(state) === null ? undefined : (await this.entryOf(part))?.covers;
+      coverage.set(name, { seq: covers?.seq ?? 0n, failed: covers?.failed ?? [],
+        base: isListed ? covers?.base ?? 0 : 0 });
+    }
+    return coverage;
+  }
 }

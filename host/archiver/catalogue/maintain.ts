@@ -18,13 +18,13 @@ import { LockedError } from '../targets/object_lock.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { HOUR_MS } from '../tuning.js';
-import type { TargetCoverage } from './coverage.js';
+import type { Listing } from './coverage.js';
 import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
-import type { ListedPart, PartStore, ReadFailure, Replica } from './part_store.js';
+import type { ListedPart, ReadFailure, Replica } from './part_store.js';
 import { checkWithoutKey, readReplica } from './part_store.js';
-import type { CatalogueState, PartEntry, StateFiles } from './state.js';
-import { NO_CHAIN } from './state.js';
+import type { PartEntry } from './state.js';
+import { NO_CHAIN, firstNeeded } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { putPart } from './writer.js';
 
@@ -50,18 +50,6 @@ export interface MaintainOptions {
   neededParts?: () => Promise<ReadonlySet<number>>;
   /** Runs before each part, with its number. */
   progress?: (done: number, total: number, next: number) => Promise<void>;
-}
-
-/** What a pass takes from its `Catalogue`. */
-export interface MaintainTools {
-  /** The lowest part number that `keep` protects. */
-  floor: number;
-  entryOf(number: number): Promise<PartEntry | null>;
-  coverage(): Promise<Map<string, TargetCoverage>>;
-  /** The targets that have every part of the current chain. */
-  upToDate(): Promise<Target[]>;
-  /** The result of the last `neededParts`, which is expensive. */
-  pinned: Set<number>;
 }
 
 export interface Maintained {
@@ -92,16 +80,18 @@ export class Maintenance {
   private readonly refusals = new Map<Target, number>();
   private mayExpire = false;
 
-  /** @param state read before `store` was listed, which therefore has every confirmed part */
-  constructor(private readonly d: CatalogueDeps, private readonly files: StateFiles,
-    private readonly state: CatalogueState, private readonly store: PartStore,
-    private readonly tools: MaintainTools) {
-    this.result.errors.push(...store.unreachable);
+  /**
+   * @param floor the lowest part number that `keep` protects
+   * @param pinned the result of the last `neededParts`, which is expensive
+   */
+  constructor(private readonly d: CatalogueDeps, private readonly listing: Listing,
+    private readonly floor: number, private readonly pinned: Set<number>) {
+    this.result.errors.push(...listing.store.unreachable);
   }
 
   async repair({ verify: isAudit = false, verifyFrom = 0, progress, isSplit }: MaintainOptions):
   Promise<void> {
-    const { files, state, store, result, tools: { floor } } = this;
+    const { floor, result, listing: { files, state, store } } = this;
     // Those below the floor of the state are left because files need them.
     const kept = store.parts.filter(({ number }) => number >= floor || number < state.floor);
     // Oldest first, so that an interruption leaves no gap.
@@ -110,7 +100,7 @@ export class Maintenance {
       // The interrupted pass has not acted on the parts that it found lost.
       const verify = isAudit &&
         (part.number >= verifyFrom || (await files.part(part.number))?.unreadable === part.id);
-      const entry = await this.tools.entryOf(part.number);
+      const entry = await this.listing.entryOf(part.number);
       if (isUploading(this.d, entry)) continue;
       if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
       if ((await files.part(part.number))?.expired === true) continue;
@@ -128,7 +118,7 @@ export class Maintenance {
     } else if (state.tally !== null && await this.lacksSource()) {
       await files.update(() => ({ tally: null }));
     }
-    const coverage = await this.tools.coverage();
+    const coverage = await this.listing.coverage(this.d.volume, this.d.targets);
     // Older parts are the best that is left while the current chain has a gap.
     if (!isChainIntact || state.base === null || floor <= state.floor) return;
     for (const target of store.reachable) {
@@ -139,19 +129,20 @@ export class Maintenance {
 
   /** It can read the whole catalogue, so the caller holds no lock. */
   async expire({ neededParts }: MaintainOptions): Promise<void> {
-    if (this.mayExpire && neededParts) await this.prune(this.tools.floor, neededParts);
+    if (this.mayExpire && neededParts) await this.prune(neededParts);
   }
 
   /** Whether a working target lacks a part that cannot be read, so that it needs a new base. */
   private async lacksSource(): Promise<boolean> {
-    const complete = await this.tools.upToDate();
-    return this.store.reachable.some((each) => !complete.includes(each) && !this.failing.has(each));
+    const { state, store } = this.listing;
+    const complete = await this.listing.targetsWithParts(firstNeeded(state) ?? state.next);
+    return store.reachable.some((each) => !complete.includes(each) && !this.failing.has(each));
   }
 
   private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean): Promise<void> {
-    const { d, result } = this;
+    const { d, result, listing: { state, store } } = this;
     let good: Part | null = null;
-    let isCertain = this.store.unreachable.length === 0;
+    let isCertain = store.unreachable.length === 0;
     const have = new Set<Target>();
     const corrupt: { target: Target; message: string }[] = [];
     const unverified: typeof corrupt = [];
@@ -183,11 +174,11 @@ export class Maintenance {
     if (good !== null || (verify && isCertain)) await this.setUnreadable(part, good === null);
     if (good === null) {
       // An interrupted upload can leave a truncated object, which nothing needs.
-      const isNeeded = entry?.confirmed === true || part.id === this.state.head;
+      const isNeeded = entry?.confirmed === true || part.id === state.head;
       if (isCertain && isNeeded) result.lost.push(part.id);
       return;
     }
-    for (const target of this.store.reachable) {
+    for (const target of store.reachable) {
       if (have.has(target) || this.failing.has(target)) continue;
       const key = partKey(part.id, d.random.bytes(4));
       const error = await putPart(d, target, key, part.id, good.bytes);
@@ -202,9 +193,9 @@ export class Maintenance {
   }
 
   private async setUnreadable({ id, number }: ListedPart, isUnreadable: boolean): Promise<void> {
-    const entry = await this.files.part(number);
+    const entry = await this.listing.files.part(number);
     if (entry === null || (entry.unreadable === id) === isUnreadable) return;
-    await this.files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
+    await this.listing.files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
   }
 
   private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {
@@ -220,7 +211,7 @@ export class Maintenance {
 
   /** @returns false if a confirmed part of the current chain is certainly lost */
   private async findLost(): Promise<boolean> {
-    const { state, store, result } = this;
+    const { result, listing: { state, store } } = this;
     if (state.head === null || store.unreachable.length > 0) return true;
     const listed = new Set(store.parts.map((part) => part.number));
     const first = state.base ?? state.scan?.from ?? state.next;
@@ -228,7 +219,7 @@ export class Maintenance {
     let isIntact = true;
     for (let number = first; number < state.next; number++) {
       if (listed.has(number) && unreadable.size === 0) continue;
-      const entry = await this.tools.entryOf(number);
+      const entry = await this.listing.entryOf(number);
       const id = entry?.ids[0];
       if (id === undefined || !(entry?.confirmed === true || id === state.head)) continue;
       if (store.find(id) === undefined) result.lost.push(id);
@@ -237,9 +228,8 @@ export class Maintenance {
     return isIntact;
   }
 
-  private async prune(floor: number, neededParts: () => Promise<ReadonlySet<number>>):
-  Promise<void> {
-    const { files, store, state, tools: { pinned } } = this;
+  private async prune(neededParts: () => Promise<ReadonlySet<number>>): Promise<void> {
+    const { floor, pinned, listing: { files, state, store } } = this;
     const expired: ListedPart[] = [];
     /** The numbers of the parts that some target still has. */
     const left = new Set<number>();
@@ -278,7 +268,7 @@ export class Maintenance {
 
   /** @returns whether no listed object of the part is left */
   private async delete({ number, replicas }: ListedPart): Promise<boolean> {
-    const { files, refusals, result } = this;
+    const { refusals, result, listing: { files } } = this;
     const entry = await files.part(number);
     if (entry !== null && entry.expired !== true) {
       await files.setPart(number, { ...entry, expired: true });
@@ -308,7 +298,7 @@ export class Maintenance {
 
   /** The entry of a part is needed until every target has deleted its objects. */
   private get isEverywhere(): boolean {
-    return this.store.unreachable.length === 0 && this.failing.size === 0;
+    return this.listing.store.unreachable.length === 0 && this.failing.size === 0;
   }
 
   private async attempt(target: Target, action: () => Promise<void>): Promise<void> {
