@@ -10,12 +10,12 @@
  *   - the newest state is that of the current timeline (`tips.ts`)
  *   - a chain that may lack copied files is used only if there is no other before it
  */
-import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { PartLines } from './earlier.js';
+import { ScoutfsError } from '../../observe/errors.js';
+import { linesOf } from './earlier.js';
 import { ROOT_INO } from './line.js';
 import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
-import { numberOfId, parsePartKey, partKey, timelineOf } from './part.js';
+import { nameOfId, numberOfId, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
 import { offsetOf } from './positions.js';
@@ -58,14 +58,9 @@ type Read = (listed: ListedPart) => Promise<PartContents | null>;
 /** A time before which no part was written; 0 if unknown. A reset clock is far earlier. */
 async function createdMs(store: PartStore, read: Read): Promise<number> {
   const newest = store.parts.at(-1);
-  const part = newest === undefined ? null : await read(newest);
-  try {
-    const crtime = (part && new PartLines(part).directory(ROOT_INO)?.crtime) ?? 0n;
-    return Math.max(0, Number(crtime / 1_000_000n) - CLOCK_SKEW_MS);
-  } catch (e) {
-    if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-    return 0;
-  }
+  const part = newest && await read(newest);
+  const crtime = part && linesOf(part, newest, () => undefined)?.directory(ROOT_INO)?.crtime;
+  return Math.max(0, Number((crtime ?? 0n) / 1_000_000n) - CLOCK_SKEW_MS);
 }
 
 async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Promise<ListedPart[]> {
@@ -98,7 +93,7 @@ async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, 
       last.number} may be older than the state at the requested time`);
     return false;
   }
-  const { number = 0, timeMs = 0 } = parsePartKey(partKey(previous)) ?? {};
+  const { number, timeMs } = nameOfId(previous);
   const isFinal = number <= last.number || (number === last.number + 1 && timeMs > atMs);
   if (!isFinal) gaps.push(previous);
   return isFinal;

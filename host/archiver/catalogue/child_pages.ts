@@ -10,6 +10,8 @@
  *   - an addition changes the end of no page but the last, so the pages can be written in
  *     ascending order and are the text of a set after each write
  */
+import { groupBy } from '../../util/async.js';
+import { lowerBound } from '../../util/lower_bound.js';
 import { InoSet } from './ino_set.js';
 
 export interface Page {
@@ -52,15 +54,8 @@ export function cutPages(inos: InoSet, pageChars: number,
 
 /** The members of `inos` by the page that they belong in. */
 function byPage(inos: InoSet, ends: readonly number[]): Map<number, number[]> {
-  const groups = new Map<number, number[]>();
-  let number = 0;
-  for (const ino of inos) {
-    while (number < ends.length - 1 && ino >= (ends[number] ?? 0)) number++;
-    const group = groups.get(number) ?? [];
-    groups.set(number, group);
-    group.push(ino);
-  }
-  return groups;
+  const limits = ends.slice(0, -1);
+  return groupBy(inos, (ino) => lowerBound(limits, (end) => end <= ino));
 }
 
 /**

@@ -9,7 +9,7 @@
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, isRetained, isSameObject, ledgerPath,
+  CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, isAmong, isRetained, ledgerPath,
   ledgerXattrsIn, markExpired, objectName, readLedgerOf,
 } from '../state/ledger.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
@@ -61,8 +61,7 @@ type Correction = (file: Inode) => Promise<unknown>;
 
 /** Retires the copies that the other volume's purge has deleted, or has begun to delete. */
 function retirementsOf(own: Ledger, theirs: Ledger, since: number): Correction[] {
-  const isKept = (copy: Copy): boolean =>
-    isRetained(theirs) && theirs.copies.some((each) => isSameObject(each, copy));
+  const isKept = (copy: Copy): boolean => isRetained(theirs) && isAmong(theirs.copies, copy);
   const steps = own.copies.filter((copy) => hasPurgedMember(theirs, copy) && !isKept(copy))
     .map((copy): Correction => (file) =>
       file.setXattr(objectName('old', copy), encodeJson({ since }), 'create'));
@@ -82,8 +81,7 @@ function correctionsOf(own: Ledger, theirs: Ledger, since: number): Correction[]
   }
   if (theirs.purged !== undefined) steps.push(...retirementsOf(own, theirs, since));
   for (const upload of uploads) {
-    const isDecided = [...copies, ...old].some((o) =>
-      o.target === upload.target && o.key === upload.key);
+    const isDecided = isAmong([...copies, ...old], upload);
     if (isDecided) steps.push((file) => file.removeXattr(objectName('put', upload)));
   }
   return steps;

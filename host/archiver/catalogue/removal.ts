@@ -12,6 +12,7 @@
  *   - a name whose inode got another name in the same part was moved, and does not return
  *   - the time for which deletions in the tree may have been deferred is no pause in its removal
  */
+import { joinSorted } from '../../util/join.js';
 import { DAY_MS, MINUTE_MS } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
@@ -157,22 +158,15 @@ export class RemovedTree implements Namespace {
   }
 
   async *children(dir: number): AsyncGenerator<Entry, void, undefined> {
-    const entries = this.snapshot.children(dir);
-    const events = eventsIn(this.history, dir, this.start, this.last);
-    let [entry, event] = [await entries.next(), (await events.next()).value];
-    for (;;) {
-      const own = entry.done === true ? null : entry.value;
-      const [name] = [own?.name.toString('hex'), event?.name].sort();
-      if (name === undefined) return;
-      const same: NameEvent[] = [];
-      for (; event?.name === name; event = (await events.next()).value) same.push(event);
-      const isOwn = own?.name.toString('hex') === name;
-      if (isOwn) entry = await entries.next();
-      const found = isOwn ? own : same.findLast(({ kind }) => kind === 'deleted')?.entry();
+    const byName = joinSorted<Entry | NameEvent>(
+      [this.snapshot.children(dir), eventsIn(this.history, dir, this.start, this.last)],
+      ({ name }) => (typeof name === 'string' ? name : name.toString('hex')));
+    for await (const [[own], same] of byName as AsyncIterable<[Entry[], NameEvent[]]>) {
+      const found = own ?? same.findLast(({ kind }) => kind === 'deleted')?.entry();
       if (found === undefined) continue;
       const isMoved = !this.renamed.has(found.inode.ino) && same.some(({ kind, part, ino }) =>
         kind === 'moved' && part === this.end && ino === found.inode.ino);
-      if (!isMoved) yield { isDeleted: !isOwn, ...this.asBefore(found, same) };
+      if (!isMoved) yield { isDeleted: own === undefined, ...this.asBefore(found, same) };
     }
   }
 

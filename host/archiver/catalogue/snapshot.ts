@@ -140,7 +140,9 @@ export class Snapshot {
   async skip({ inode }: Entry, visited: InoBitmap): Promise<void> {
     if (typeOf(inode) !== 'directory') return;
     visited.add(inode.ino);
-    await this.markBelow(inode.ino, visited);
+    for await (const child of this.children(inode.ino)) {
+      if (!visited.has(child.inode.ino)) await this.skip(child, visited);
+    }
   }
 
   /**
@@ -166,14 +168,6 @@ export class Snapshot {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
-  }
-
-  private async markBelow(dir: number, visited: InoBitmap): Promise<void> {
-    for await (const { inode } of this.children(dir)) {
-      if (typeOf(inode) !== 'directory' || visited.has(inode.ino)) continue;
-      visited.add(inode.ino);
-      await this.markBelow(inode.ino, visited);
-    }
   }
 
   private invalid(where: string, why: string): void {

@@ -13,6 +13,7 @@
  *   - a tip is open unless the tree includes it, or an administrator has discarded it
  *   - an archive that was never recovered and has no duplicate numbers costs no read
  */
+import { groupBy } from '../../util/async.js';
 import type { Origin } from '../state/origin.js';
 import { NO_ORIGIN } from '../state/origin.js';
 import type { PartHeader, PartName } from './part.js';
@@ -26,14 +27,7 @@ export function inHistoryOrder<P extends PartName>(parts: readonly P[]): P[] {
 }
 
 function byTimeline<P extends PartName>(parts: readonly P[]): Map<string, P[]> {
-  const timelines = new Map<string, P[]>();
-  for (const part of parts) {
-    const timeline = timelineOf(part.id);
-    const known = timelines.get(timeline);
-    if (known === undefined) timelines.set(timeline, [part]);
-    else known.push(part);
-  }
-  return timelines;
+  return groupBy(parts, ({ id }) => timelineOf(id));
 }
 
 /** The last of these parts in each timeline. */
@@ -115,16 +109,8 @@ export class Tips {
 
   /** Whether another part of its timeline has the same number. */
   hasTwin(id: string): boolean {
-    this.idsByPlace ??= this.findPlaces();
+    this.idsByPlace ??= groupBy(this.store.parts.map(({ id }) => id), placeOf);
     return this.idsByPlace.get(placeOf(id))?.some((other) => other !== id) ?? false;
-  }
-
-  private findPlaces(): Map<string, string[]> {
-    const places = new Map<string, string[]>();
-    for (const { id } of this.store.parts) {
-      places.set(placeOf(id), [...places.get(placeOf(id)) ?? [], id]);
-    }
-    return places;
   }
 
   /** The last usable part of each timeline. Nothing relies on a chain before its first base. */
@@ -149,7 +135,8 @@ export class Tips {
   private async endsOfSplits({ from }: Origin): Promise<string[]> {
     const ends: string[] = [];
     for (const [timeline, parts] of byTimeline(this.store.parts)) {
-      const groups = groupsByNumber(parts.filter(({ number }) => number > (from[timeline] ?? 0)));
+      const later = parts.filter(({ number }) => number > (from[timeline] ?? 0));
+      const groups = [...groupBy(later.map(({ id }) => id), numberOfId).values()];
       for (const [i, group] of groups.entries()) {
         const next = groups[i + 1] ?? [];
         if (group.length === 1 || next.length > 1) continue;
@@ -178,14 +165,4 @@ const placeOf = (id: string): string => `${timelineOf(id)} ${numberOfId(id)}`;
 
 function currentFirst(a: string, b: string): number {
   return timelineOf(a) + a < timelineOf(b) + b ? 1 : -1;
-}
-
-/** The ids with each number. @param parts ascending */
-function groupsByNumber(parts: readonly PartName[]): string[][] {
-  const groups: string[][] = [];
-  for (const [i, { id, number }] of parts.entries()) {
-    if (parts[i - 1]?.number === number) groups.at(-1)?.push(id);
-    else groups.push([id]);
-  }
-  return groups;
 }

@@ -7,23 +7,13 @@ import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { readChain } from './chain.js';
 import type { Maintained } from './maintain.js';
-import { Part, numberOfId } from './part.js';
+import { numberOfId } from './part.js';
 import type { ListedPart, ReadFailure, Replica } from './part_store.js';
-import { PartStore, checkWithoutKey, readReplica } from './part_store.js';
+import { PartStore, checkReplica } from './part_store.js';
 
 /** The owner can expire a part after the listing. */
 async function isDeleted({ target, key }: Replica): Promise<boolean> {
   return await target.stat(key).then(() => null, failureOf) === 'missing';
-}
-
-/** @returns null if the object is intact, or no longer exists */
-async function checkReplica(replica: Replica, archive: string, id: string):
-Promise<ReadFailure | null> {
-  const read = await readReplica(replica, archive, id);
-  if (read instanceof Part) return null;
-
-  const failure = read.needsKey === true ? await checkWithoutKey(replica) : read;
-  return failure?.corrupt === true && await isDeleted(replica) ? null : failure;
 }
 
 async function verifyPart(store: PartStore, part: ListedPart, result: Maintained): Promise<void> {
@@ -31,7 +21,7 @@ async function verifyPart(store: PartStore, part: ListedPart, result: Maintained
   const failures: (ReadFailure & { target: Target })[] = [];
   for (const replica of part.replicas) {
     const failure = await checkReplica(replica, store.archive, part.id);
-    if (failure === null) intact.add(replica.target);
+    if (failure === null || (failure.corrupt && await isDeleted(replica))) intact.add(replica.target);
     else failures.push({ ...failure, target: replica.target });
   }
 

@@ -14,8 +14,9 @@
  * collision of hashes only adds lines, which the search ignores.
  */
 import { ARC } from '../../observe/archive/stored.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { PartLines, decoded } from './earlier.js';
+import { errnoError } from '../../observe/errors.js';
+import type { PartLines } from './earlier.js';
+import { decoded, linesOf } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine, Link } from './line.js';
 import { encodeLine } from './line.js';
@@ -153,12 +154,8 @@ class Excerpts implements AsyncDisposable {
       onUnreadable({ mayBeIntact }) { if (mayBeIntact) throw unreadable(); },
     });
     for await (const { listed, contents } of parts) {
-      try {
-        await this.readPart(listed, contents);
-      } catch (e) {
-        if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-        warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
-      }
+      const lines = linesOf(contents, listed, warn);
+      if (lines !== null) await this.readPart(listed, contents, lines);
     }
     for await (const { value, batch } of joined(this.names, DIGITS)) {
       this.matched.add(batch);
@@ -187,9 +184,9 @@ class Excerpts implements AsyncDisposable {
     for (const table of [this.names, this.lines, this.excerpts]) await table[Symbol.asyncDispose]();
   }
 
-  private async readPart(listed: ListedPart, part: PartContents): Promise<void> {
+  private async readPart(listed: ListedPart, part: PartContents, lines: PartLines): Promise<void> {
     const { filter, inos } = this;
-    const [lines, key] = [new PartLines(part), sortable(this.parts.size)];
+    const key = sortable(this.parts.size);
     const outlines = new Map<InodeLine, string>();
     const keep = (nr: number, inode: InodeLine, text: string): Promise<void> => {
       this.parts.set(listed, { header: part.header, size: part.size, key });

@@ -9,7 +9,7 @@
 import { ScoutfsError } from '../../../observe/errors.js';
 import { merged } from '../../spill/sorter.js';
 import type { Share } from '../index/records.js';
-import { parseLineRecord, scanShareRanges } from '../index/records.js';
+import { parseLineRecord, scanShare } from '../index/records.js';
 import type { IndexedPart, KeyRange } from '../index/table.js';
 import { ROOT_INO } from '../line.js';
 import type { PartContents } from '../part.js';
@@ -101,7 +101,7 @@ export class Scanner {
   private async *scanShare(share: Share, ranges: readonly KeyRange[]):
   AsyncGenerator<string[], void, undefined> {
     try {
-      yield* scanShareRanges(share, ranges);
+      yield* scanShare(share, ranges);
     } catch (e) {
       this.tables.reportFailure(share.table, e);
       throw e;

@@ -11,13 +11,12 @@
  */
 import type { Clock } from '../../../env/clock.js';
 import type { Scratch } from '../../../env/scratch.js';
-import { asScoutfsError } from '../../../observe/errors.js';
 import { forEachLimit, groupBy, mapAhead, withTimeout } from '../../../util/async.js';
 import { FAILOVER_MS } from '../failover_lister.js';
 import { BlockCache } from '../index/block_cache.js';
 import type { ListedTable } from '../index/listing.js';
 import {
-  isUnreadable, listedTables, openTable, sharesOf, sourcesOf,
+  isCorrupt, isUnreadable, listedTables, openTable, sharesOf, sourcesOf,
 } from '../index/listing.js';
 import type { Share } from '../index/records.js';
 import { TableBuilder, mergeShares } from '../index/records.js';
@@ -26,7 +25,6 @@ import { Table, TableWriter } from '../index/table.js';
 import type { PartContents } from '../part.js';
 import type { ListedObject, ListedPart, PartStore, ReadFailure } from '../part_store.js';
 import { StallError } from '../../targets/stall.js';
-import { failureOf } from '../../targets/target.js';
 import { Shared } from './shared.js';
 
 const PARALLEL_TABLES = 32;
@@ -74,12 +72,6 @@ interface UnusablePart {
 
 const describe = (replicas: readonly ListedObject[]): string =>
   replicas.map(({ target, key, size }) => `${target.name} ${key} ${size}`).join('\n');
-
-/** An encrypted object that is corrupt counts as missing. */
-function failureKind(e: unknown): 'corrupt' | 'unavailable' {
-  const isCorrupt = failureOf(e) === 'missing' || asScoutfsError(e).code === 'BAD_INDEX';
-  return isCorrupt ? 'corrupt' : 'unavailable';
-}
 
 const isUnavailable = (remote?: RemoteTable): boolean =>
   remote?.table === null && remote.failure === 'unavailable';
@@ -167,7 +159,7 @@ export class Tables implements AsyncDisposable {
     const remote = this.remote.get(table.pointer.hash);
     if (remote?.table !== table || remote.failure !== undefined || !isUnreadable(e)) return;
 
-    remote.failure = failureKind(e);
+    remote.failure = isCorrupt(e) ? 'corrupt' : 'unavailable';
     this.failures++;
   }
 
@@ -202,7 +194,7 @@ export class Tables implements AsyncDisposable {
       return { replicas, table: table.withCache(this.cache) };
     } catch (e) {
       if (!isUnreadable(e)) throw e;
-      return { replicas, table: null, failure: failureKind(e) };
+      return { replicas, table: null, failure: isCorrupt(e) ? 'corrupt' : 'unavailable' };
     }
   }
 
@@ -277,8 +269,8 @@ export class Tables implements AsyncDisposable {
     if (failures.some(({ corrupt, needsKey }) => !corrupt && !needsKey)) return 'undelivered';
 
     const untilMs = reader.effects.clock.monotonicMs() + UNUSABLE_PART_MS;
-    const isCorrupt = failures.every(({ corrupt }) => corrupt);
-    this.unusableParts.set(part.id, { replicas: describe(part.replicas), isCorrupt, untilMs });
+    this.unusableParts.set(part.id, { replicas: describe(part.replicas), untilMs,
+      isCorrupt: failures.every(({ corrupt }) => corrupt) });
     return 'unusable';
   }
 

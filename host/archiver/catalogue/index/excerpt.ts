@@ -34,7 +34,7 @@ import {
   TableBuilder, asIndexed, linesPrefix, namesPrefix, parseLineRecord, parseNameRecord, scanShare,
 } from './records.js';
 import type { IndexedPart, Table } from './table.js';
-import { TableWriter } from './table.js';
+import { TableWriter, prefixRange } from './table.js';
 
 const PARALLEL_TABLES = 8;
 const SORT_CHARS = 16 << 20;
@@ -228,9 +228,9 @@ class Search {
 
   private async scan(prefixes: string[], use: (records: string[]) => Promise<void> | void):
   Promise<void> {
-    prefixes.sort();
+    const ranges = prefixes.sort().map(prefixRange);
     await forEachLimit(prefixes.length === 0 ? [] : this.shares, PARALLEL_TABLES, async (share) => {
-      for await (const records of scanShare(share, prefixes)) await use(records);
+      for await (const records of scanShare(share, ranges)) await use(records);
     });
   }
 
@@ -365,7 +365,7 @@ export class Excerpt implements AsyncDisposable {
   private static async from(store: PartStore, o: ExcerptOptions, shares: readonly Share[],
     linesMax: number): Promise<Excerpt> {
     const excerpt = new Excerpt(store, o);
-    const byPart = new Sorter(o.scratch);
+    await using byPart = new Sorter(o.scratch);
     try {
       for (const { parts } of shares) for (const [id, part] of parts) excerpt.indexed.set(id, part);
       await using writer = new TableWriter(o.scratch);
@@ -390,8 +390,6 @@ export class Excerpt implements AsyncDisposable {
     } catch (e) {
       await excerpt[Symbol.asyncDispose]();
       throw e;
-    } finally {
-      await byPart.close();
     }
   }
 

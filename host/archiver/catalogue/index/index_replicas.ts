@@ -19,7 +19,7 @@ import type { Target } from '../../targets/target.js';
 import { TargetError, failureOf, unlessMissing } from '../../targets/target.js';
 import type { ListedObject, PartStore } from '../part_store.js';
 import type { ListedTable } from './listing.js';
-import { isUnreadable, listedTables, openTable, sourcesOf } from './listing.js';
+import { isCorrupt, isUnreadable, listedTables, openTable, sourcesOf } from './listing.js';
 import type { Pointer, Table } from './table.js';
 import { TABLE_PREFIX, tableKey } from './table.js';
 
@@ -34,9 +34,6 @@ export interface ReplicaDeps {
   /** Called for a target to which another upload would soon be wasted as well. */
   pause?: (target: string) => Promise<void>;
 }
-
-export const isCorrupt = (e: unknown): boolean =>
-  isUnreadable(e) && (failureOf(e) ?? 'missing') === 'missing';
 
 export class IndexReplicas {
   /** The replicas that seem intact, by the hash of their table. */

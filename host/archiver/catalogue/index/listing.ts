@@ -47,6 +47,10 @@ export function openTable(archive: string, listed: ListedTable): Promise<Table> 
 export const isUnreadable = (e: unknown): boolean =>
   failureOf(e) !== null || asScoutfsError(e).code === 'BAD_INDEX';
 
+/** An encrypted object that is corrupt counts as missing. */
+export const isCorrupt = (e: unknown): boolean =>
+  isUnreadable(e) && (failureOf(e) ?? 'missing') === 'missing';
+
 export function bytesOf(parts: Iterable<{ size: number }>): number {
   let bytes = 0;
   for (const { size } of parts) bytes += size;

@@ -11,11 +11,11 @@
  *   - a record depends only on its own part, so no later event can make it wrong
  */
 import type { Scratch } from '../../../env/scratch.js';
-import { asScoutfsError } from '../../../observe/errors.js';
 import { typeOf } from '../../volume/file_type.js';
 import { decodeLine, isSafeName } from '../line.js';
 import type { PartContents } from '../part.js';
 import { encodeBase } from '../part.js';
+import { validLines } from '../replay.js';
 import { Sorter, merged, sortable } from '../../spill/sorter.js';
 import type { IndexedPart, KeyRange, Table, TableWriter } from './table.js';
 import { prefixRange } from './table.js';
@@ -97,20 +97,13 @@ export class TableBuilder implements AsyncDisposable {
   async add(part: PartContents): Promise<void> {
     const indexed = asIndexed(part);
     this.parts.push(indexed);
-    try {
-      for (const lines of part.batches()) {
-        for (const line of lines) {
-          const records = recordsOfLine(line, indexed.id, indexed.lines++);
-          indexed.flawed ||= records === null;
-          for (const record of records ?? []) {
-            this.chars += record.length;
-            if (this.sorter.add(record)) await this.sorter.spill();
-          }
-        }
+    for (const line of validLines(part, () => { indexed.flawed = true; })) {
+      const records = recordsOfLine(line, indexed.id, indexed.lines++);
+      indexed.flawed ||= records === null;
+      for (const record of records ?? []) {
+        this.chars += record.length;
+        if (this.sorter.add(record)) await this.sorter.spill();
       }
-    } catch (e) {
-      if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-      indexed.flawed = true;
     }
   }
 
@@ -135,14 +128,8 @@ export interface Share {
   parts: ReadonlyMap<string, IndexedPart>;
 }
 
-/** The records of a share that begin with a prefix. @param prefixes ascending and disjoint */
-export function scanShare(share: Share, prefixes: readonly string[] = ['']):
-AsyncGenerator<string[], void, undefined> {
-  return scanShareRanges(share, prefixes.map(prefixRange));
-}
-
 /** See `Table.scanRanges`. */
-export async function* scanShareRanges({ table, parts }: Share, ranges: readonly KeyRange[]):
+export async function* scanShare({ table, parts }: Share, ranges: readonly KeyRange[]):
 AsyncGenerator<string[], void, undefined> {
   const isWhole = parts.size === table.parts.length;
   for await (const batch of table.scanRanges(ranges)) {
@@ -154,7 +141,7 @@ AsyncGenerator<string[], void, undefined> {
 /** @param check called between batches; it may throw */
 export async function mergeShares(archive: string, shares: readonly Share[], writer: TableWriter,
   check: () => void): Promise<Table> {
-  for await (const records of merged(shares.map((share) => scanShare(share)))) {
+  for await (const records of merged(shares.map((share) => scanShare(share, [prefixRange('')])))) {
     check();
     await writer.add(records);
   }

@@ -6,9 +6,8 @@
  * Invariant: a part on a remaining target is read before it counts, because a listing does not show
  * corruption.
  */
-import { Part } from '../../catalogue/part.js';
 import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
-import { checkWithoutKey, readReplica } from '../../catalogue/part_store.js';
+import { checkReplica } from '../../catalogue/part_store.js';
 import { StateFiles, isExpected } from '../../catalogue/state.js';
 import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
@@ -31,10 +30,7 @@ interface LeavingPart {
 async function failuresOf(store: PartStore, part: ListedPart): Promise<ReadFailure[] | null> {
   const failures: ReadFailure[] = [];
   for (const replica of part.replicas) {
-    const read = await readReplica(replica, store.archive, part.id);
-    if (read instanceof Part) return null;
-
-    const failure = read.needsKey === true ? await checkWithoutKey(replica) : read;
+    const failure = await checkReplica(replica, store.archive, part.id);
     if (failure === null) return null;
     failures.push(failure);
   }
