@@ -10,10 +10,9 @@ import { NOTHING_UNRELEASABLE, whyUnreleasable } from '../reclaim/unreleasable.j
 import { START } from '../state/cursor.js';
 import { isFatal } from '../stop.js';
 import type { Effects } from '../store/context.js';
-import type { FileView } from '../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../store/inspect.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import type { Read } from '../volume/row_pages.js';
+import type { Row } from '../volume/row.js';
 import { readRows } from '../volume/row_pages.js';
 import type { Position, Space, Volume } from '../volume/volume.js';
 
@@ -67,17 +66,24 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   const usedBytes = totalBytes - freeBytes;
   const excessBytes = usedBytes >= high * totalBytes ? usedBytes - low * totalBytes : 0;
   const place = compileRules(policy);
-  const judge = (read: Read):
-  { view: FileView | null; reason: keyof Unreleasable | null; bytes: number } | null => {
-    try {
-      const { row } = read;
-      const view = inspectRow({ place }, row);
-      const reason = row && whyUnreleasable(row, view, nowMs(clock));
-      return row && (view ?? reason) ? { view, reason, bytes: allocatedIn(row) } : null;
-    } catch (e) {
-      if (isFatal(e)) throw e;
-      result.unreadable++;
-      return null;
+  const count = (row: Row): void => {
+    const view = inspectRow({ place }, row);
+    const reason = whyUnreleasable(row, view, nowMs(clock));
+    if (view === null && reason === null) return;
+
+    const bytes = allocatedIn(row);
+    if (reason !== null) result.unreleasable[reason] += bytes;
+    if (view === null) return;
+    const { placement, stat: { size, dataVersion } } = view;
+    for (const rule of placement.rules) add(result.rules[rule], size);
+    if (size === 0 || placement.copies.length === 0) return;
+    for (const name of placement.copies) add(result.targets[name], size);
+    if (view.record?.version !== dataVersion) add(result.copy, size);
+    if (reason !== null || bytes === 0) return;
+    add(result.releasable, bytes);
+    const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
+    if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {
+      add(result.release, bytes);
     }
   };
 
@@ -85,21 +91,11 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
   let inodes = 0;
   for await (const read of readRows({ volume, tuning: DEFAULT_TUNING }, allInodes(volume), parts)) {
     onProgress(++inodes);
-    const found = judge(read);
-    if (found === null) continue;
-    const { view, reason, bytes } = found;
-    if (reason !== null) result.unreleasable[reason] += bytes;
-    if (view === null) continue;
-    const { placement, stat: { size, dataVersion } } = view;
-    for (const rule of placement.rules) add(result.rules[rule], size);
-    if (size === 0 || placement.copies.length === 0) continue;
-    for (const name of placement.copies) add(result.targets[name], size);
-    if (view.record?.version !== dataVersion) add(result.copy, size);
-    if (reason !== null || bytes === 0) continue;
-    add(result.releasable, bytes);
-    const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
-    if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {
-      add(result.release, bytes);
+    try {
+      if (read.row !== null) count(read.row);
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      result.unreadable++;
     }
   }
   return result;

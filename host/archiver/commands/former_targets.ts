@@ -3,19 +3,16 @@
  */
 import { currentRecords, listOwnerRecords } from '../catalogue/owner_record.js';
 import type { TargetSpec } from '../policy/policy.js';
-import { ledgerIds, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import type { Form } from '../targets/marker.js';
 import { readFields } from '../targets/marker.js';
+import { targetsWithCopies } from './losses/evidence.js';
 import type { TargetEffects } from './setup.js';
 import { withTarget } from './setup.js';
 
 /** The names that the policy lacks, but on which the volume still records copies. */
 export async function formerTargets(ctx: Context): Promise<string[]> {
-  const names = new Set<string>();
-  for await (const id of ledgerIds(ctx.volume)) {
-    for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) names.add(target);
-  }
+  const names = await targetsWithCopies(ctx);
   return [...names].filter((name) => ctx.targets.find(name) === undefined).sort();
 }
 

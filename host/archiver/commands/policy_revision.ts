@@ -17,14 +17,10 @@ function revisionAfter(ctx: Context, policy: Policy, stores: readonly PartStore[
 /** @param changed the targets of `next` that are new, or have other settings */
 export async function revisionOfChange(ctx: Context, next: Policy, changed: readonly TargetSpec[]):
 Promise<number> {
-  const pool = ctx.openTargets(changed);
-  try {
-    const stores = await Promise.all([ctx.targets, pool].map(({ all }) =>
-      listOwnerRecords(all.map(({ io }) => io), ctx.archive.id)));
-    return revisionAfter(ctx, next, stores);
-  } finally {
-    pool.close();
-  }
+  using pool = ctx.openTargets(changed);
+  const stores = await Promise.all([ctx.targets, pool].map(({ all }) =>
+    listOwnerRecords(all.map(({ io }) => io), ctx.archive.id)));
+  return revisionAfter(ctx, next, stores);
 }
 
 /** For `takeover`: the volume's policy becomes the newest, also if it came from an old dump. */

@@ -131,14 +131,10 @@ async function proveSse(ctx: Context, next: Policy): Promise<void> {
       JSON.stringify(spec.sse) !== JSON.stringify(was.sse);
   });
   if (changed.length === 0 || !(await ctx.catalogue.ownership()).owned) return;
-  const pool = ctx.openTargets(changed);
-  try {
-    for (const target of pool.all) {
-      const { error } = await probeWrite(ctx, target);
-      if (error !== null) throw errnoError('EINVAL', `${error}; correct sse in the policy`);
-    }
-  } finally {
-    pool.close();
+  using pool = ctx.openTargets(changed);
+  for (const target of pool.all) {
+    const { error } = await probeWrite(ctx, target);
+    if (error !== null) throw errnoError('EINVAL', `${error}; correct sse in the policy`);
   }
 }
 
@@ -282,14 +278,10 @@ async function checkNewKeys(ctx: Context, next: Policy): Promise<void> {
   const changed = next.targets.filter(({ name, encrypt }) => encrypt !== undefined &&
     JSON.stringify(encrypt) !== JSON.stringify(ctx.targets.find(name)?.spec.encrypt));
   for (const spec of changed) await proveKeys(ctx.effects, spec);
-  const pool = ctx.openTargets(changed);
-  try {
-    const all = await keyNeeds(ctx, pool.all);
-    const [problem] = [...all.values()].flatMap((keys) => keys.problems);
-    if (problem !== undefined) throw errnoError('EINVAL', problem);
-  } finally {
-    pool.close();
-  }
+  using pool = ctx.openTargets(changed);
+  const all = await keyNeeds(ctx, pool.all);
+  const [problem] = [...all.values()].flatMap((keys) => keys.problems);
+  if (problem !== undefined) throw errnoError('EINVAL', problem);
 }
 
 /**

@@ -11,6 +11,7 @@
  */
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import { hasMoreThan, inBatches, mapAhead } from '../../util/async.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { hex16 } from '../../util/text.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { CatalogueStatus, Ownership } from '../catalogue/catalogue.js';
@@ -178,7 +179,7 @@ export class StatusReader {
   private readonly lag: CatalogueLag;
   /** The containers of the offline files without a good copy that this reader has seen. */
   private readonly withoutData = new U64Set();
-  private readonly firstChanges = new Map<bigint, Promise<FirstChanges>>();
+  private readonly firstChanges = new BoundedCache<bigint, Promise<FirstChanges>>(CHANGED_READ_MAX);
   private watchedMs = 0;
 
   /** Make a new reader with a new context when `ctx.policyText` is no longer the stored one. */
@@ -430,10 +431,7 @@ export class StatusReader {
 
   private firstChangesOf(ino: bigint): Promise<FirstChanges> {
     const group = groupStart(ino);
-    if (this.firstChanges.size >= CHANGED_READ_MAX) this.firstChanges.clear();
-    const changes = this.firstChanges.get(group) ?? readFirstChanges(this.ctx.volume, group);
-    this.firstChanges.set(group, changes);
-    return changes;
+    return this.firstChanges.getOrCompute(group, () => readFirstChanges(this.ctx.volume, group));
   }
 
   /** A file that keeps changing can be behind the cursor, or beyond the committed changes. */

@@ -5,9 +5,8 @@
  */
 import { listBatches } from '../catalogue/journal.js';
 import type { CatalogueState } from '../catalogue/state.js';
-import { StateFiles } from '../catalogue/state.js';
 import { parsePartKey, partKey } from '../catalogue/part.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Row } from '../volume/row.js';
 import { mapRows, readPosix } from '../volume/row_pages.js';
@@ -21,11 +20,8 @@ const BACKLOG_CHANGES_MAX = 8;
 
 /** @returns null if the inode is deleted or unreadable */
 export async function ctimeMsOf(volume: Volume, ino: bigint): Promise<number | null> {
-  await using file = await volume.open(ino).catch((e: unknown) => {
-    if (isFatal(e)) throw e;
-    return null;
-  });
-  return file && Number(file.posix.ctimeNs / 1_000_000n);
+  const posix = await readPosix(volume, ino).catch(ignoreUnlessFatal);
+  return posix ? Number(posix.ctimeNs / 1_000_000n) : null;
 }
 
 /** A rebuild creates the state directory, and gives the files their old ctimes. */
@@ -44,10 +40,9 @@ export class CatalogueLag {
 
   /** @returns Infinity if the catalogue has every committed change */
   async sinceMs(committedSeq: bigint): Promise<number> {
-    const { policy, volume } = this.ctx;
+    const { catalogue, policy, volume } = this.ctx;
     if (policy.targets.length === 0) return Infinity;
-    await using files = await StateFiles.open(volume);
-    const state = await files.read();
+    const state = await catalogue.state();
     if (state.head !== this.last.head || this.last.sinceMs === Infinity) {
       this.last = { head: state.head, sinceMs: await this.oldestInode(state, committedSeq) };
     }

@@ -684,6 +684,10 @@ export class TargetPool {
   close(): void {
     for (const target of this.all) target.io.close();
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /**

@@ -161,16 +161,16 @@ export async function mayHaveContainers(target: PooledTarget): Promise<boolean> 
   }
 }
 
-/** The names among `names` that some ledger has a copy on. */
-export async function targetsWithCopies(ctx: Context, names: readonly string[]):
+/** The targets that some ledger has a copy on. @param names limits the search to these */
+export async function targetsWithCopies(ctx: Context, names?: readonly string[]):
 Promise<Set<string>> {
   const found = new Set<string>();
-  if (names.length === 0) return found;
+  if (names?.length === 0) return found;
   for await (const id of ledgerIds(ctx.volume)) {
     for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) {
-      if (names.includes(target)) found.add(target);
+      if (names?.includes(target) ?? true) found.add(target);
     }
-    if (found.size === names.length) break;
+    if (found.size === names?.length) break;
   }
   return found;
 }

@@ -17,7 +17,7 @@ import type { PooledTarget, TargetPool } from '../../pool/target_pool.js';
 import type { Copy } from '../../state/ledger.js';
 import { isRetained, readLedger, storedOf } from '../../state/ledger.js';
 import { referencedContainers } from '../../state/members.js';
-import { isFatal } from '../../stop.js';
+import { ignoreUnlessFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import { isLost } from '../../store/mender.js';
@@ -101,10 +101,7 @@ AsyncGenerator<Loss> {
   const present = await containersOn(target);
   for await (const id of possibleContainers(ctx, target.name, after)) {
     if (present?.has(id) === true) continue;
-    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    });
+    const ledger = await readLedger(ctx.volume, id).catch(ignoreUnlessFatal) ?? null;
     if (!isLost(ledger)) continue;
     yield {
       kind: 'movedObject',
@@ -142,7 +139,7 @@ export async function* unknownInMove(evidence: Evidence): AsyncGenerator<Loss> {
   const specs = movedSpecs(evidence);
   if (specs.length === 0) return;
 
-  const moved = ctx.openTargets(specs);
+  using moved = ctx.openTargets(specs);
   try {
     const targets = ctx.targets.all.map((target) => (moved.find(target.name) ?? target).io);
     const after = await PartStore.list(targets, ctx.archive.id);
@@ -156,8 +153,6 @@ export async function* unknownInMove(evidence: Evidence): AsyncGenerator<Loss> {
       what: `cannot tell what a new location lacks: ${message}`,
       advice: 'try again, or accept a loss with --confirm',
     };
-  } finally {
-    moved.close();
   }
 }
 
@@ -167,23 +162,19 @@ export async function* lostInMove(evidence: Evidence): AsyncGenerator<Loss> {
   if (specs.length === 0) return;
 
   const staying = next.targets.filter((spec) => !specs.includes(spec)).map(({ name }) => name);
-  const moved = ctx.openTargets(specs);
+  using moved = ctx.openTargets(specs);
   const counts = new Map<string, number>();
-  try {
-    for (const target of moved.all) await target.checkExpiry();
-    for (const find of [lackingContainers, lackingParts]) {
-      for await (const { target, key, isElsewhere } of find(ctx, moved, staying)) {
-        counts.set(target, (counts.get(target) ?? 0) + 1);
-        if (isElsewhere) continue;
-        yield {
-          kind: 'movedObject',
-          what: `the new location of target ${target} lacks ${key}, which no other target has`,
-          advice: COPY_THE_REST,
-        };
-      }
+  for (const target of moved.all) await target.checkExpiry();
+  for (const find of [lackingContainers, lackingParts]) {
+    for await (const { target, key, isElsewhere } of find(ctx, moved, staying)) {
+      counts.set(target, (counts.get(target) ?? 0) + 1);
+      if (isElsewhere) continue;
+      yield {
+        kind: 'movedObject',
+        what: `the new location of target ${target} lacks ${key}, which no other target has`,
+        advice: COPY_THE_REST,
+      };
     }
-  } finally {
-    moved.close();
   }
 
   for (const [name, count] of counts) {

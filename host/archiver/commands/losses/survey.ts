@@ -114,13 +114,10 @@ export async function permitAdoption(ctx: Context, text: string, given: Recovery
 
 /** For a volume that had lost its policy. There is no other one to keep, so these are warnings. */
 export async function lossesOfRestoredPolicy(ctx: Context): Promise<string[]> {
-  const warnings: string[] = [];
   try {
-    for await (const { what } of lostOnUnnamedTargets(ctx)) warnings.push(what);
+    return await lostOnUnnamedTargets(ctx);
   } catch (e) {
     if (isFatal(e)) throw e;
-    const { message } = asScoutfsError(e);
-    warnings.push(`cannot tell whether the given policy lacks a target (${message})`);
+    return [`cannot tell whether the given policy lacks a target (${asScoutfsError(e).message})`];
   }
-  return warnings;
 }

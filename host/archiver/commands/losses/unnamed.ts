@@ -3,12 +3,12 @@
  * its policy, only the ledgers still name the former targets.
  */
 import { counted } from '../../../util/text.js';
-import type { Loss } from '../../policy/permit.js';
 import { isReadable, isRetained, ledgerIds, readLedger } from '../../state/ledger.js';
 import type { Context } from '../../store/context.js';
 import { confirmedCopies } from '../../store/objects.js';
 
-export async function* lostOnUnnamedTargets(ctx: Context): AsyncGenerator<Loss> {
+/** @returns a warning for each such target */
+export async function lostOnUnnamedTargets(ctx: Context): Promise<string[]> {
   const counts = new Map<string, number>();
   for await (const id of ledgerIds(ctx.volume)) {
     const ledger = await readLedger(ctx.volume, id);
@@ -23,12 +23,8 @@ export async function* lostOnUnnamedTargets(ctx: Context): AsyncGenerator<Loss> 
     for (const name of new Set(unnamed)) counts.set(name, (counts.get(name) ?? 0) + 1);
   }
 
-  for (const [name, count] of counts) {
-    yield {
-      kind: 'version',
-      what: `the given policy lacks target ${name}, which may have the only copy of files or `
-        + `versions in ${counted(count, 'container')}: if it still exists, add it under the same `
-        + "name with 'scoutfs archive policy FILE'",
-    };
-  }
+  return [...counts].map(([name, count]) =>
+    `the given policy lacks target ${name}, which may have the only copy of files or versions in `
+    + `${counted(count, 'container')}: if it still exists, add it under the same name with `
+    + "'scoutfs archive policy FILE'");
 }
