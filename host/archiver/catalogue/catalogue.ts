@@ -42,8 +42,7 @@ import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { Background } from './scan.js';
 import type { CatalogueState, PartEntry } from './state.js';
-import { StateFiles, changesCursor, coveredSeq, firstNeeded, isExpected, openStateFile }
-  from './state.js';
+import { StateFiles, changesCursor, coveredSeq, firstNeeded, openStateFile } from './state.js';
 import type { CatalogueDeps, Destination, PartOutcome, PartRequest } from './writer.js';
 import { confirmHead, tick, writePart } from './writer.js';
 
@@ -298,7 +297,7 @@ export class Catalogue {
     const state = await files.read();
     const parts: ListedPart[] = [];
     const needed: ListedPart[] = [];
-    const { floor, next } = state;
+    const { floor } = state;
     for (const part of store.parts) {
       const entry = await files.part(part.number);
       if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
@@ -306,11 +305,8 @@ export class Catalogue {
       // Until a chain has its first base, a recovery uses an earlier chain.
       if (isKnown && part.number >= (firstNeeded(state) ?? floor)) needed.push(part);
     }
-    let isComplete = store.reachable.length > 0;
-    for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {
-      const entry = await files.part(n);
-      isComplete = entry === null || !isExpected(entry) || entry.ids.some((id) => store.find(id));
-    }
+    const isComplete = store.reachable.length > 0 && (store.unreachable.length === 0 ||
+      await files.firstUnlisted(state, (id) => store.find(id) !== undefined) === undefined);
     return { store, parts, needed, isComplete };
   }
 

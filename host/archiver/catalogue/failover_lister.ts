@@ -12,7 +12,7 @@
  *   - a target has one request at a time, because each can block a thread
  */
 import type { Clock } from '../../env/clock.js';
-import { withTimeout } from '../../util/async.js';
+import { Gate, withTimeout } from '../../util/async.js';
 import { LATENCY_FACTOR, StallError } from '../targets/stall.js';
 import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
 import { TargetError } from '../targets/target.js';
@@ -33,7 +33,7 @@ class TargetLister {
   private failure: TargetError | null = null;
   /** Of the last successful listings. */
   private readonly durationsMs = new Map<Extent, number>();
-  private running: Promise<unknown> | null = null;
+  private readonly turn = new Gate(1);
 
   constructor(readonly target: Target, private readonly clock: Clock) {}
 
@@ -44,26 +44,16 @@ class TargetLister {
     const expectedMs = durationsMs.get(extent) ?? durationsMs.get('whole') ?? 0;
     const waitMs = this.failure !== null ? RETRY_WAIT_MS
       : Math.max(FAILOVER_MS, LATENCY_FACTOR * expectedMs);
-    const caller = { isWaiting: true };
-    const entries = this.inTurn(() => this.collect(request(), extent), caller);
+    let isWaiting = true;
+    const entries = this.turn.run(async () => (isWaiting ? this.collect(request(), extent) : []));
 
     await Promise.race([entries, isOptional]);
     const result = await withTimeout(clock, waitMs, entries);
     if (result !== null) return result;
 
-    caller.isWaiting = false;
+    isWaiting = false;
     this.failure ??= new StallError(this.target.name);
     throw this.failure;
-  }
-
-  private async inTurn(request: () => Promise<ObjectEntry[]>, caller: { isWaiting: boolean }):
-  Promise<ObjectEntry[]> {
-    while (this.running !== null) await this.running;
-    if (!caller.isWaiting) return [];
-
-    const entries = request();
-    this.running = entries.catch(() => undefined).then(() => { this.running = null; });
-    return await entries;
   }
 
   private async collect(listing: AsyncIterable<ObjectEntry>, extent: Extent):

@@ -193,9 +193,10 @@ export class Maintenance {
   }
 
   private async setUnreadable({ id, number }: ListedPart, isUnreadable: boolean): Promise<void> {
-    const entry = await this.listing.files.part(number);
+    const { files } = this.listing;
+    const entry = await files.part(number);
     if (entry === null || (entry.unreadable === id) === isUnreadable) return;
-    await this.listing.files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
+    await files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
   }
 
   private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {

@@ -243,6 +243,17 @@ export class StateFiles implements AsyncDisposable {
     return (await this.part(number))?.ids.includes(id) ?? false;
   }
 
+  /** The number of the first part since a time that some target should have, and none lists. */
+  async firstUnlisted({ floor, next }: CatalogueState, isListed: (id: string) => boolean,
+    sinceMs = 0): Promise<number | undefined> {
+    for (let number = floor; number < next; number++) {
+      const entry = await this.part(number);
+      if (entry === null || !isExpected(entry) || entry.timeMs < sinceMs) continue;
+      if (!entry.ids.some(isListed)) return number;
+    }
+    return undefined;
+  }
+
   /** @returns false when the condition `only` does not hold */
   setPart(number: number, entry: PartEntry, only?: 'create'): Promise<boolean> {
     return this.parts.setXattr(`${ON_PARTS.part.xattr}${number}`, encodeJson(entry), only);

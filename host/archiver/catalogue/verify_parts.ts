@@ -21,8 +21,9 @@ async function verifyPart(store: PartStore, part: ListedPart, result: Maintained
   const failures: (ReadFailure & { target: Target })[] = [];
   for (const replica of part.replicas) {
     const failure = await checkReplica(replica, store.archive, part.id);
-    if (failure === null || (failure.corrupt && await isDeleted(replica))) intact.add(replica.target);
-    else failures.push({ ...failure, target: replica.target });
+    const { target } = replica;
+    if (failure === null || (failure.corrupt && await isDeleted(replica))) intact.add(target);
+    else failures.push({ ...failure, target });
   }
 
   // A corrupt object that was replaced stays until its part expires.

@@ -68,13 +68,8 @@ async function leavingPart(ctx: Context, store: PartStore, parts: readonly Liste
 export async function unlistedPart(ctx: Context, stores: readonly PartStore[], sinceMs = 0):
 Promise<number | undefined> {
   await using files = await StateFiles.open(ctx.volume);
-  const { floor, next } = await files.read();
-  for (let number = floor; number < next; number++) {
-    const entry = await files.part(number);
-    if (entry === null || !isExpected(entry) || entry.timeMs < sinceMs) continue;
-    if (!entry.ids.some((id) => stores.some((store) => store.find(id)))) return number;
-  }
-  return undefined;
+  const isListed = (id: string): boolean => stores.some((store) => store.find(id));
+  return await files.firstUnlisted(await files.read(), isListed, sinceMs);
 }
 
 /** The number of the first of `parts` that the volume needs and no listed target has intact. */
