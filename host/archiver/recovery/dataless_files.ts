@@ -19,8 +19,8 @@ import type { Steps } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
 import { Versions } from '../restore/versions.js';
-import { Rows } from '../spill/rows.js';
-import { SpillMap } from '../spill/spill_map.js';
+import type { Rows } from '../spill/rows.js';
+import type { SpillMap } from '../spill/spill_map.js';
 import { hasJumped } from '../state/counters.js';
 import { START } from '../state/cursor.js';
 import { RECORD_PARTS, recordFor, recordsIn } from '../state/record.js';
@@ -71,7 +71,7 @@ async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | nul
   return own === undefined || paths.length === 0 ? null : { own, paths };
 }
 
-export class DatalessFiles implements AsyncDisposable {
+export class DatalessFiles {
   /** Some file has been online since before a load, so that load has taken no data. */
   hasDumpedBlocks = false;
   private readonly volume: Volume;
@@ -84,8 +84,8 @@ export class DatalessFiles implements AsyncDisposable {
 
   constructor(private readonly tree: AdoptedTree) {
     this.volume = tree.pins.ctx.volume;
-    this.files = new Rows(tree.recovery.spill);
-    this.replacements = new SpillMap(tree.recovery.spill);
+    this.files = tree.recovery.newRows();
+    this.replacements = tree.recovery.newMap();
   }
 
   get isEmpty(): boolean {
@@ -177,11 +177,6 @@ export class DatalessFiles implements AsyncDisposable {
       },
     });
     return report.problemCount;
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.files[Symbol.asyncDispose]();
-    await this.replacements[Symbol.asyncDispose]();
   }
 
   private async *steps(isWanted: (ino: number) => boolean): Steps {

@@ -160,7 +160,7 @@ class Inodes {
   }
 }
 
-class Selector implements AsyncDisposable {
+class Selector {
   readonly result: Listed;
   private readonly existing: Rows<[path: string], Existing>;
   private readonly moves: Rows<[from: string], { from: Path; to: Path }>;
@@ -173,7 +173,7 @@ class Selector implements AsyncDisposable {
     private readonly o: SelectOptions) {
     [this.existing, this.moves] = [recovery.newRows(), recovery.newRows()];
     this.wanted = recovery.newRows();
-    this.taken = new SpillMap(recovery.spill);
+    this.taken = recovery.newMap();
     this.result = { existing: this.existing.drain(), moves: this.moves.drain(),
       renamed: new LaterNames(recovery.newRows()), nameless: [], left: [] };
   }
@@ -230,10 +230,6 @@ class Selector implements AsyncDisposable {
       await this.moves.add([encodeNames(names)], { from: names, to: later });
     }
     result.left = [...new Set(result.left)];
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.taken[Symbol.asyncDispose]();
   }
 
   private async isTaken(path: Path): Promise<boolean> {
@@ -386,7 +382,7 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   await using directories = new SpillMap<Link>(recovery.spill);
   const [inodes, lines] = [new Inodes(inos, directories), recovery.newRows<[number], InodeLine>()];
   await inodes.read(snapshot, lines);
-  await using selector = new Selector(recovery, snapshot, root, inodes, o);
+  const selector = new Selector(recovery, snapshot, root, inodes, o);
   const joined =
     joinSorted<Loss | InodeLine>([table.drain(), lines.drain()], ({ ino }) => sortable(ino));
   for await (const [losses, names] of joined as AsyncIterable<[Loss[], InodeLine[]]>) {

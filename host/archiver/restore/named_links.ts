@@ -7,12 +7,12 @@
  */
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { Entry } from '../catalogue/snapshot.js';
-import type { Spill } from '../spill/spill_table.js';
-import { SpillTable } from '../spill/spill_table.js';
-import { SpillMap } from '../spill/spill_map.js';
+import type { SpillMap } from '../spill/spill_map.js';
+import type { SpillTable } from '../spill/spill_table.js';
+import type { Recovery } from './recovery.js';
 import type { Steps } from './steps.js';
 
-export class NamedLinks implements AsyncDisposable {
+export class NamedLinks {
   private readonly named = new InoBitmap();
   /** These can have another name inside a named directory. */
   private readonly linked = new InoBitmap();
@@ -21,9 +21,9 @@ export class NamedLinks implements AsyncDisposable {
   private readonly counts: SpillMap<number>;
   private counted: Promise<void> | null = null;
 
-  constructor(spill: Spill) {
-    this.repeats = new SpillTable(spill);
-    this.counts = new SpillMap(spill);
+  constructor(recovery: Recovery) {
+    this.repeats = recovery.newTable();
+    this.counts = recovery.newMap();
   }
 
   async add({ inode: { ino }, nlink }: Entry): Promise<void> {
@@ -42,11 +42,6 @@ export class NamedLinks implements AsyncDisposable {
       }
       yield step;
     }
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.repeats[Symbol.asyncDispose]();
-    await this.counts[Symbol.asyncDispose]();
   }
 
   private async count(): Promise<void> {

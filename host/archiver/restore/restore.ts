@@ -289,7 +289,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (recovery.access === undefined && recovery.atMs === undefined) {
     await recovery.doubts.checkTips(snapshot.chain);
   }
-  await using substitutes = new Substitutes(recovery.spill);
+  const substitutes = new Substitutes(recovery);
   await using selection = new Selection(recovery, snapshot, o.overwrite,
     losses && ((path, state) => substitutes.noteSelected(path, state)));
   await using lost = new SourceList(recovery.spill);

@@ -161,7 +161,7 @@ export class Selection implements AsyncDisposable {
     private readonly overwrites = false,
     private readonly onSelected?: (path: Path, state: LastState) => Promise<void>) {
     this.chain = newest.chain;
-    this.links = new NamedLinks(recovery.spill);
+    this.links = new NamedLinks(recovery);
     this.views.set(newest.chain.head, newest);
   }
 
@@ -286,7 +286,6 @@ export class Selection implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots) await snapshot.close();
-    await this.links[Symbol.asyncDispose]();
     await this.history?.[Symbol.asyncDispose]();
   }
 

@@ -6,20 +6,20 @@
  */
 import type { LastState } from '../catalogue/history.js';
 import { isBarrier, permissionsOf } from '../catalogue/records.js';
-import { SpillMap } from '../spill/spill_map.js';
-import type { Spill } from '../spill/spill_table.js';
+import type { SpillMap } from '../spill/spill_map.js';
+import type { Recovery } from './recovery.js';
 import type { Path } from './selection.js';
 
 const keyOf = (path: Path): string => path.map((name) => name.toString('latin1')).join('/');
 
-export class Substitutes implements AsyncDisposable {
+export class Substitutes {
   /** Of the removed inodes, by path; null if the report lacks it. */
   private readonly crtimes: SpillMap<bigint | null>;
   private readonly barriers: SpillMap<string[]>;
 
-  constructor(spill: Spill) {
-    this.crtimes = new SpillMap(spill);
-    this.barriers = new SpillMap(spill);
+  constructor(recovery: Recovery) {
+    this.crtimes = recovery.newMap();
+    this.barriers = recovery.newMap();
   }
 
   async add(path: Path, crtime: bigint | null): Promise<void> {
@@ -45,10 +45,5 @@ export class Substitutes implements AsyncDisposable {
       if (barriers !== undefined) return barriers;
     }
     return [];
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.crtimes[Symbol.asyncDispose]();
-    await this.barriers[Symbol.asyncDispose]();
   }
 }

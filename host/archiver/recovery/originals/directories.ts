@@ -10,9 +10,9 @@ import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, isSafeName } from '../../catalogue/line.js';
 import { permissionsOf } from '../../catalogue/records.js';
+import type { Recovery } from '../../restore/recovery.js';
 import { hasUnfinishedMode } from '../../restore/tree.js';
-import { SpillMap } from '../../spill/spill_map.js';
-import type { Spill } from '../../spill/spill_table.js';
+import type { SpillMap } from '../../spill/spill_map.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import type { InodeStates } from './history.js';
@@ -60,15 +60,15 @@ export function ancestorsOf(location: Location): Location[] {
 }
 
 /** Calls must not overlap. */
-export class Directories implements AsyncDisposable {
+export class Directories {
   private readonly lives = new BoundedCache<number, Promise<Life>>(CACHED_DIRECTORIES);
   private readonly locations = new BoundedCache<number, Location | null>(CACHED_DIRECTORIES);
   /** The lines of the deleted directories, by path. */
   private readonly planned: SpillMap<InodeLine>;
 
-  constructor(spill: Spill, private readonly states: InodeStates,
+  constructor(recovery: Recovery, private readonly states: InodeStates,
     private readonly tree: RecoveredTree) {
-    this.planned = new SpillMap(spill);
+    this.planned = recovery.newMap();
   }
 
   /** @returns undefined if no part up to that one has it */
@@ -100,10 +100,6 @@ export class Directories implements AsyncDisposable {
     const location = await this.find(dir, below.add(dir));
     this.locations.set(dir, location);
     return location;
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.planned[Symbol.asyncDispose]();
   }
 
   private async find(dir: number, below: Set<number>): Promise<Location | null> {

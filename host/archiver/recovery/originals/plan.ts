@@ -7,22 +7,22 @@
  */
 import type { StoredItem } from '../../restore/item_text.js';
 import { itemAt } from '../../restore/item_text.js';
+import type { Recovery } from '../../restore/recovery.js';
 import type { Step, Steps } from '../../restore/steps.js';
-import { Rows } from '../../spill/rows.js';
-import type { Spill } from '../../spill/spill_table.js';
+import type { Rows } from '../../spill/rows.js';
 import type { Deletion } from './deletions.js';
 import type { Location } from './directories.js';
 import { ancestorsOf } from './directories.js';
 
-export class Plan implements AsyncDisposable {
+export class Plan {
   private readonly rows: Rows<[], [Step['kind'], StoredItem]>;
   /** From below the root to the current directory. */
   private readonly open: Location[] = [];
   private lastLeaf: string | null = null;
 
   /** @param position of the last catalogue part */
-  constructor(spill: Spill, private readonly position: number) {
-    this.rows = new Rows(spill);
+  constructor(recovery: Recovery, private readonly position: number) {
+    this.rows = recovery.newRows();
   }
 
   get isEmpty(): boolean {
@@ -56,10 +56,6 @@ export class Plan implements AsyncDisposable {
 
   async *steps(): Steps {
     for await (const [kind, item] of this.rows.under()) yield { kind, item: itemAt(item) };
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.rows[Symbol.asyncDispose]();
   }
 
   private addDirectory(kind: Step['kind'], { path, inode, isUnfinished }: Location): Promise<void> {

@@ -12,7 +12,7 @@ import { compileRules } from '../../policy/policy.js';
 import type { LostInode } from '../../restore/listed.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { Rows } from '../../spill/rows.js';
-import { SpillMap } from '../../spill/spill_map.js';
+import type { SpillMap } from '../../spill/spill_map.js';
 import type { Volume } from '../../volume/volume.js';
 import { bytesOf, lineAt } from './recovered_tree.js';
 import type { Period } from './rule.js';
@@ -37,7 +37,7 @@ const stemKey = (stem: string): string => `${stem}/`;
 /** No scope or path begins with a slash. */
 const olderKey = (directory: string): string => `/${directory}`;
 
-export class Windows implements AsyncDisposable {
+export class Windows {
   /** The windows of all scopes: ascending and disjoint. */
   readonly all: Period[] = [];
   /** The scopes, by their inode numbers in the volume. */
@@ -51,8 +51,8 @@ export class Windows implements AsyncDisposable {
   private readonly place: ReturnType<typeof compileRules>;
 
   constructor(private readonly recovery: Recovery) {
-    this.added = new Rows(recovery.spill);
-    this.byKey = new SpillMap(recovery.spill);
+    this.added = recovery.newRows();
+    this.byKey = recovery.newMap();
     this.place = compileRules(recovery.policy);
   }
 
@@ -122,11 +122,6 @@ export class Windows implements AsyncDisposable {
   /** The windows of the older files in a directory. */
   ofOlder(directory: string): Promise<Period[]> {
     return this.cachedOf(olderKey(directory));
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.added[Symbol.asyncDispose]();
-    await this.byKey[Symbol.asyncDispose]();
   }
 
   private cachedOf(key: string): Promise<Period[]> {
