@@ -14,10 +14,10 @@ import type { InodeLine } from '../catalogue/line.js';
 import { xattrMap } from '../catalogue/records.js';
 import { isCopiedByRecovery, isManagerXattr } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
+import { ACLS } from '../volume/row.js';
 import { unless } from './directory.js';
 import type { TreeFile, TreeStat } from './tree.js';
 
-const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 const SET_ID_BITS = 0o6000;
 /** The system sets the other xattrs by itself, for example the labels of SELinux. */
 const REMOVABLE = /^(user\.|trusted\.|scoutfs\.|system\.posix_acl_|security\.capability$)/;
@@ -70,8 +70,7 @@ Promise<Buffer[]> {
 /** Whether an inode has the attributes of a line, apart from atime, ctime and crtime. */
 export async function hasAttributes(file: TreeFile, stat: TreeStat, inode: InodeLine,
   scope: XattrScope): Promise<boolean> {
-  if (Number(stat.uid) !== inode.uid || Number(stat.gid) !== inode.gid ||
-    stat.mtimeNs !== inode.mtime ||
+  if (!hasOwnerOf(stat, inode) || stat.mtimeNs !== inode.mtime ||
     (typeOf(inode) !== 'symlink' && Number(stat.mode) !== inode.mode)) return false;
   if (scope !== 'portable' && file.mode !== 'path') {
     const { projectId = 0n, retention = false } = await file.attributes();

@@ -28,6 +28,7 @@ import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Rows } from '../spill/rows.js';
 import { sortable } from '../spill/sorter.js';
 import { typeOf } from '../volume/file_type.js';
+import { readPosix } from '../volume/row_pages.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
@@ -221,7 +222,7 @@ class Selector {
     const { result } = this;
     for await (const { ino, names, later } of this.wanted.drain()) {
       if (await this.isTaken(names)) {
-        this.leave(ino);
+        result.left.push(ino);
         continue;
       }
 
@@ -254,16 +255,6 @@ class Selector {
     return stat === null ? null : Number(stat.ino);
   }
 
-  /** Under any name. */
-  private async exists(ino: number): Promise<boolean> {
-    await using inode = await this.o.volume.open(BigInt(ino));
-    return inode !== null;
-  }
-
-  private leave(ino: number): void {
-    if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
-  }
-
   /** The inode numbers of the directories above a path, as far as they exist. */
   private async directoriesAbove(path: Path, directory = this.root): Promise<number[]> {
     const [name, ...rest] = path;
@@ -291,7 +282,7 @@ class Selector {
       !await this.isTaken(to) &&
       (await this.inoAt(to) === null || await this.isLinkSource(to, inode, nlink));
     if (!isUsable) {
-      this.leave(inode.ino);
+      this.result.left.push(inode.ino);
       return true;
     }
 
@@ -332,7 +323,7 @@ class Selector {
     if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {
       if (!this.o.overwrite || await this.inoAt(path) === null) await this.addPath(ino, path);
-      else this.leave(ino);
+      else this.result.left.push(ino);
     }
   }
 
@@ -343,7 +334,7 @@ class Selector {
       if (!this.inodes.listed.has(ino) && !isState(path)
         && ranges.some(([first, last]) => first <= ino && ino <= last)
         && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null
-        && !await this.exists(ino)) {
+        && await readPosix(this.o.volume, BigInt(ino)) === null) {
         await this.addPath(ino, path);
       }
     }

@@ -35,7 +35,7 @@ import {
   hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, restoringUid,
 } from './partial_restore.js';
 import type { Recovery } from './recovery.js';
-import { catalogueText } from '../catalogue/part_text.js';
+import { atText, catalogueText } from '../catalogue/part_text.js';
 import { Problem } from './report.js';
 import type { Item, Steps } from './steps.js';
 import { childItem, stepsOf } from './steps.js';
@@ -97,7 +97,7 @@ const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
 const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.at(-1)?.inode;
-const atOption = ({ timeMs }: ListedPart): string => `--at @${(timeMs / 1000).toFixed(3)}`;
+const atOption = (part: ListedPart): string => `--at ${atText(part)}`;
 
 /** For `.catch`: null if the parts of a snapshot have expired or are missing. */
 const nullIfGap = nullIfCode('CATALOGUE_GAP');

@@ -9,6 +9,7 @@
  *   - memory is linear in the directories and in the inodes that may have revoked access. A first
  *     pass, `survey`, tells them from those that were always visible or always hidden.
  */
+import { fnv1a32 } from '../../../core/hash.js';
 import type { Peer } from '../../../env/os/agent_socket.js';
 import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
@@ -58,24 +59,18 @@ const isSamePlace = (a: Place, b: Place): boolean => a.dir === b.dir && a.name =
 
 const neededFor = (inode: InodeLine): number => (typeOf(inode) === 'directory' ? ALL : READ);
 
-/** A Bloom filter with one hash function, FNV-1a. */
+/** A Bloom filter with one hash function. */
 export class NameFilter {
   private readonly bits = new Uint8Array(2 ** NAME_HASH_BITS / 8);
 
   add(name: Buffer): void {
-    const bit = NameFilter.hash(name);
+    const bit = fnv1a32(name) % 2 ** NAME_HASH_BITS;
     this.bits[bit >> 3] = (this.bits[bit >> 3] ?? 0) | (1 << (bit & 7));
   }
 
   mayHave(name: Buffer): boolean {
-    const bit = NameFilter.hash(name);
+    const bit = fnv1a32(name) % 2 ** NAME_HASH_BITS;
     return ((this.bits[bit >> 3] ?? 0) & (1 << (bit & 7))) !== 0;
-  }
-
-  private static hash(name: Buffer): number {
-    let hash = 0x811c9dc5;
-    for (const byte of name) hash = Math.imul(hash ^ byte, 0x01000193);
-    return hash & (2 ** NAME_HASH_BITS - 1);
   }
 }
 
