@@ -14,7 +14,7 @@ import type { InodeLine } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import { encodeNames } from '../restore/item_text.js';
-import { reportOf } from '../restore/report.js';
+import { Report } from '../restore/report.js';
 import type { Steps } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
@@ -159,7 +159,7 @@ export class DatalessFiles {
     const { volume, replaceable, tree: { recovery, root, holdings, pins } } = this;
     if (replaceable.size === 0) return 0;
 
-    const report = reportOf(recovery);
+    const report = new Report(recovery);
     const reported = new InoBitmap();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,

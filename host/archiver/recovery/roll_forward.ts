@@ -77,10 +77,11 @@ function wasCopiedFrom({ crtime }: InodeLine, { segments, was }: FileRecord): bo
     segments.every(({ container }) => containerTimeMs(container) >= crtime / 1_000_000n);
 }
 
-class RollForward {
+export class RollForward {
   private readonly movedAside: { ino: number; place: Place }[] = [];
   private readonly inos = new WeakMap<TreeDirectory, bigint>();
 
+  /** @param difference after its `find` */
   constructor(private readonly tree: AdoptedTree, private readonly difference: Difference,
     private readonly report: Report) {}
 
@@ -349,10 +350,4 @@ class RollForward {
       return null;
     });
   }
-}
-
-/** @param difference after its `find` */
-export function rollForward(tree: AdoptedTree, difference: Difference, report: Report):
-Promise<void> {
-  return new RollForward(tree, difference, report).run();
 }

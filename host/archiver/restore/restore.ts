@@ -33,8 +33,7 @@ import { joinPath, selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
 import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
-import type { Report } from './report.js';
-import { Problem, cannot, placeOf, reportOf } from './report.js';
+import { Problem, Report, cannot, placeOf } from './report.js';
 import type { Path, Source } from './selection.js';
 import { Selection } from './selection.js';
 import type { Steps } from './steps.js';
@@ -300,7 +299,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const sources = listed === undefined ? o.sources : lost;
   const merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
-  const report = reportOf(recovery);
+  const report = new Report(recovery);
   const { removed, common } =
     await selectAll(recovery, { ...o, sources }, selection, merged, report);
   if (!selection.hasTrees && listed === undefined) recovery.doubts.dismiss('partial');
