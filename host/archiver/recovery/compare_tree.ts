@@ -15,10 +15,10 @@ import { isUncopied, xattrMap } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
-import { joinPath } from '../restore/listed.js';
 import { namesOf, pathOf } from '../restore/report.js';
 import type { Item } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
+import { joinPath } from '../restore/tree.js';
 import { CONFLICT, RECORD_PARTS } from '../state/record.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
@@ -94,8 +94,8 @@ Promise<bigint | null> {
   const ino = await volume.lookUp?.(parent.ino, name);
   if (ino !== undefined) return ino;
 
-  await using file = await unless(volume.openPath(joinPath(namesOf(place)).subarray(1)),
-    'ENOTDIR', 'ENAMETOOLONG');
+  await using file =
+    await unless(volume.openPath(joinPath(namesOf(place))), 'ENOTDIR', 'ENAMETOOLONG');
   return file?.ino ?? null;
 }
 

@@ -27,9 +27,9 @@ import { RECORD_PARTS, recordFor, recordsIn } from '../state/record.js';
 import type { Row } from '../volume/row.js';
 import { rowOf } from '../volume/row.js';
 import { mapRows, withOpen } from '../volume/row_pages.js';
-import { isStatePath } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import type { LossListener } from './check_files.js';
+import { userPaths } from './quarantine.js';
 import type { Suspect } from './reused_blocks.js';
 import { stepsFor } from './reused_blocks.js';
 import type { AdoptedTree } from './roll_forward.js';
@@ -67,7 +67,7 @@ async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | nul
   const row = await withOpen(volume, ino, (file) => rowOf(volume, file, LINE_PARTS));
   if (!lacksData(row)) return null;
   const own = describeRow(row)?.inode;
-  const paths = (await volume.paths(ino)).filter((path) => !isStatePath(path));
+  const paths = await userPaths(volume, ino);
   return own === undefined || paths.length === 0 ? null : { own, paths };
 }
 

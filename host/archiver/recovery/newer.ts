@@ -23,12 +23,11 @@ import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
-import { joinPath } from '../restore/listed.js';
 import { withoutAgentChanges } from '../restore/recovered_pins.js';
 import { namesOf } from '../restore/report.js';
 import type { Item, Step, Steps } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
-import { hasUnfinishedMode, splitPath } from '../restore/tree.js';
+import { hasUnfinishedMode, joinPath, splitPath } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
 import { isPinName, withNext } from '../state/file_pins.js';
 import { containerTimeMs } from '../state/ledger.js';
@@ -36,9 +35,9 @@ import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
 import { RowLookup, tasksAhead } from '../volume/row_pages.js';
-import { isStatePath } from '../volume/state_paths.js';
 import type { Fork } from './fork.js';
 import { provesDeletions } from './fork.js';
+import { userPaths } from './quarantine.js';
 
 const ASIDE_SUFFIX = /\.before-roll-forward\.\d+(?=\/|$)/g;
 
@@ -239,11 +238,6 @@ export class Difference {
     return describeRow(row)?.inode ?? null;
   }
 
-  /** Those outside the quarantine and the rest of the manager's state. */
-  async pathsOf(ino: bigint): Promise<Buffer[]> {
-    return (await this.ctx.volume.paths(ino)).filter((path) => !isStatePath(path));
-  }
-
   /** Whether an inode of the volume was created or written since the fork. */
   async isLocal(own: InodeLine): Promise<boolean> {
     const { fork, snapshot } = this;
@@ -337,7 +331,7 @@ export class Difference {
 
   private async ofItem(item: Item, lacking: U64Set): Promise<Newer[]> {
     const { inode } = item;
-    const path = joinPath(namesOf(item.place)).subarray(1);
+    const path = joinPath(namesOf(item.place));
     const match = await this.match(item, path);
     const { own, isShared, elsewhere } = match;
     if (isShared) this.shared.add(inode.ino);
@@ -365,7 +359,7 @@ export class Difference {
     const own = this.isByPath ? null : await this.lineOf(inode.ino);
     if (own !== null && isSameInode(own, inode)) {
       const isInPlace = own.links.some((link) => link.dir === dir && link.name.equals(name));
-      const elsewhere = isInPlace ? [] : await this.pathsOf(BigInt(inode.ino));
+      const elsewhere = isInPlace ? [] : await userPaths(this.ctx.volume, BigInt(inode.ino));
       if (isInPlace || elsewhere.length > 0) return { own, isShared: true, elsewhere };
     }
     return { own: await this.lineAt(path), isShared: false, elsewhere: [] };
@@ -489,7 +483,7 @@ export class Difference {
 
   private async ofInode(ino: bigint): Promise<Newer[]> {
     if (this.shared.has(Number(ino)) || this.superseded.has(Number(ino))) return [];
-    const paths = await this.pathsOf(ino);
+    const paths = await userPaths(this.ctx.volume, ino);
     const own = paths.length === 0 ? null : await this.lineOf(ino);
     if (own === null || await this.isLocal(own)) return [];
 

@@ -7,10 +7,15 @@
 import { unless } from '../restore/directory.js';
 import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { clip } from '../stage/stage_plan.js';
-import { QUARANTINE_DIR, QUARANTINE_NAME, STATE_DIR } from '../volume/state_paths.js';
-import type { Inode } from '../volume/volume.js';
+import { QUARANTINE_DIR, QUARANTINE_NAME, STATE_DIR, isStatePath } from '../volume/state_paths.js';
+import type { Inode, Volume } from '../volume/volume.js';
 
 const CHUNK_BYTES = 1 << 20;
+
+/** The paths of an inode outside the quarantine and the rest of the manager's state. */
+export async function userPaths(volume: Volume, ino: bigint): Promise<Buffer[]> {
+  return (await volume.paths(ino)).filter((path) => !isStatePath(path));
+}
 
 export class Quarantine {
   /** The files that this run has put there. */

@@ -25,7 +25,6 @@ import {
 import type { Pins } from '../restore/copy_references.js';
 import { unless } from '../restore/directory.js';
 import type { Holdings } from '../restore/holdings.js';
-import { joinPath } from '../restore/listed.js';
 import type { Recovery } from '../restore/recovery.js';
 import { atText } from '../catalogue/part_text.js';
 import type { Refusals } from '../restore/refusals.js';
@@ -35,7 +34,7 @@ import type { Item, Steps } from '../restore/steps.js';
 import { Levels } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import type { TreeDirectory, TreeFile } from '../restore/tree.js';
-import { inParent, splitPath } from '../restore/tree.js';
+import { inParent, joinPath, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import type { Leaf } from '../restore/versions.js';
 import { differsFrom } from '../stage/conflict.js';
@@ -48,6 +47,7 @@ import { provesDeletions } from './fork.js';
 import type { Difference } from './newer.js';
 import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
 import type { Quarantine } from './quarantine.js';
+import { userPaths } from './quarantine.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
 const ASIDE_NAME_BYTES = 200;
@@ -65,8 +65,6 @@ export interface AdoptedTree {
 }
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
-
-const relativePath = (place: Place): Buffer => joinPath(namesOf(place)).subarray(1);
 
 /**
  * False if the record may be another file's. After `restore --released`, its container is older
@@ -129,7 +127,7 @@ export class RollForward {
   /** Most have got their final name or were pruned by now. */
   private async reportMovedAside(): Promise<void> {
     for (const { ino, place } of this.movedAside) {
-      const paths = (await this.difference.pathsOf(BigInt(ino))).map(decodePath);
+      const paths = (await userPaths(this.tree.pins.ctx.volume, BigInt(ino))).map(decodePath);
       const path = paths.find((each) => each.endsWith(asideSuffix(ino)));
       if (path === undefined) continue;
       this.tree.recovery.err(`${escapePath(pathOf(place))}: renamed to ${escapePath(path)}, `
@@ -157,7 +155,7 @@ export class RollForward {
 
   private async rename(directory: TreeDirectory, { name, inode, place, dir }: Item):
   Promise<void> {
-    const { difference, tree: { root } } = this;
+    const { difference, tree: { root, pins } } = this;
     const isShared = difference.shared.has(inode.ino);
     if (!this.inos.has(directory)) this.inos.set(directory, (await directory.file.inode()).ino);
     const isInPlace = isShared && !difference.moved.has(inode.ino) &&
@@ -178,7 +176,7 @@ export class RollForward {
       difference.moved.add(other.ino);
       this.movedAside.push({ ino: other.ino, place });
     }
-    const [from] = isShared ? await difference.pathsOf(BigInt(inode.ino)) : [];
+    const [from] = isShared ? await userPaths(pins.ctx.volume, BigInt(inode.ino)) : [];
     if (from === undefined) return;
     difference.outdated.add(inode.ino);
     await inParent(root, splitPath(from), async (parent, oldName) => {
@@ -264,7 +262,8 @@ export class RollForward {
   Promise<boolean> {
     const { difference } = this;
     if (!difference.isLate && await difference.isLocal(own)) return true;
-    return difference.isByPath && !await difference.isUntouched(own, relativePath(place), theirs);
+    return difference.isByPath &&
+      !await difference.isUntouched(own, joinPath(namesOf(place)), theirs);
   }
 
   /** The blocks of an earlier version can hold the later one, but its record would disown them. */

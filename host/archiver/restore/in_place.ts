@@ -17,7 +17,7 @@ import type { Report } from './report.js';
 import { placeOf, reasonOf } from './report.js';
 import type { Path } from './selection.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
-import { inParent } from './tree.js';
+import { inParent, openAt } from './tree.js';
 
 async function update(volume: Volume, top: TreeDirectory, file: TreeFile,
   { at, kinds, inode, paths, isMisplaced }: Existing, report: Report): Promise<boolean> {
@@ -54,8 +54,7 @@ async function update(volume: Volume, top: TreeDirectory, file: TreeFile,
 export async function restoreInPlace(volume: Volume, top: TreeDirectory, existing: Existing,
   report: Report): Promise<boolean> {
   try {
-    await using file = existing.at.length === 0 ? null
-      : await inParent(top, existing.at, (parent, name) => parent.openEntry(name));
+    await using file = existing.at.length === 0 ? null : await openAt(top, existing.at);
     return await update(volume, top, file ?? top.file, existing, report);
   } catch (e) {
     report.problem(placeOf(existing.at), 'failed', reasonOf(e));

@@ -10,6 +10,7 @@ import type { StoredItem } from './item_text.js';
 import { encodeNames, itemAt } from './item_text.js';
 import type { Path } from './selection.js';
 import type { Item, Steps } from './steps.js';
+import { joinPath } from './tree.js';
 
 const DIRECTORY_MODE = 0o040700;
 
@@ -24,7 +25,7 @@ interface LaterName {
 /** Only the inode number describes the directory. */
 function directoryAt(path: Path, ino: number, file: Item): Item {
   const inode: InodeLine = { ...file.inode, ino, mode: DIRECTORY_MODE, size: 0n, xattrs: [] };
-  const text = path.map((name) => name.toString('latin1')).join('/');
+  const text = joinPath(path).toString('latin1');
   return itemAt({ inode, path: text, dir: 0, position: file.position, nlink: 1, role: 'existing' },
     path);
 }

@@ -40,9 +40,9 @@ import type { Path } from './selection.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { Substitutes } from './substitutes.js';
 import type { TreeDirectory, TreeFileSystem, TreeStat } from './tree.js';
-import { inParent, splitPath as split } from './tree.js';
+import { joinPath, openAt, splitPath as split } from './tree.js';
 
-const SLASH = Buffer.from('/');
+const SLASH = 0x2f;
 /** The mode that a repair gives a directory whose inode is lost. */
 const INVENTED_MODE = 0o040700;
 
@@ -82,9 +82,6 @@ export interface Listed {
   /** Inodes that stay as the repair has left them. */
   left: number[];
 }
-
-export const joinPath = (path: Path): Buffer =>
-  (path.length === 0 ? SLASH : Buffer.concat(path.flatMap((name) => [SLASH, name])));
 
 const includes = (paths: readonly Path[], path: Path): boolean =>
   paths.some((other) => joinPath(other).equals(joinPath(path)));
@@ -184,7 +181,7 @@ class Selector {
   Promise<void> {
     const { result, inodes } = this;
     const kinds = new Set(losses.map((loss) => loss.kind));
-    const reported = (losses[0]?.paths ?? []).filter((path) => path[0] === SLASH[0]).map(split);
+    const reported = (losses[0]?.paths ?? []).filter((path) => path[0] === SLASH).map(split);
     const archived = await inodes.pathsOf(inode);
     const newPath = losses.find((loss) => loss.newPath !== null)?.newPath ?? null;
     if ([...reported, ...archived].some(isState)) return;
@@ -226,7 +223,7 @@ class Selector {
         continue;
       }
 
-      await this.o.sources.add({ shown: decodePath(joinPath(names)), names, existing: 0 });
+      await this.o.sources.add({ shown: `/${decodePath(joinPath(names))}`, names, existing: 0 });
       if (later === undefined) continue;
       await this.moves.add([encodeNames(names)], { from: names, to: later });
     }
@@ -245,8 +242,7 @@ class Selector {
   private async statAt(path: Path): Promise<TreeStat | null> {
     if (path.length === 0) return this.root.file.inode();
     if (!path.every(isSafeName)) return null;
-    await using file = await unless(inParent(this.root, path, (dir, name) => dir.openEntry(name)),
-      'ENOENT', 'ENOTDIR', 'ELOOP');
+    await using file = await unless(openAt(this.root, path), 'ENOENT', 'ENOTDIR', 'ELOOP');
     return await file?.inode() ?? null;
   }
 
@@ -269,8 +265,7 @@ class Selector {
   private async isLinkSource(path: Path, { crtime }: InodeLine, nlink: number): Promise<boolean> {
     if (nlink === 1 || this.o.overwrite) return false;
 
-    await using file = await unless(this.o.volume.openPath(joinPath(path).subarray(1)),
-      'ENAMETOOLONG');
+    await using file = await unless(this.o.volume.openPath(joinPath(path)), 'ENAMETOOLONG');
     return (await file?.stat())?.crtimeNs === crtime;
   }
 
@@ -291,7 +286,7 @@ class Selector {
 
     const dir = (await this.snapshot.lookup(from.slice(0, -1)))?.inode.ino ?? ROOT_INO;
     await this.result.renamed.add(to, inos, { inode, dir, nlink, role: 'named',
-      path: joinPath(from).toString('latin1', 1), position: this.snapshot.chain.head.position });
+      path: joinPath(from).toString('latin1'), position: this.snapshot.chain.head.position });
     await this.taken.set(encodeNames(to), true);
     return true;
   }

@@ -15,7 +15,7 @@ import { unless } from './directory.js';
 import type { Place } from './report.js';
 import { Problem, reasonOf } from './report.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
-import { LINK_UNSUPPORTED, inParent, temporaryName } from './tree.js';
+import { LINK_UNSUPPORTED, openAt, temporaryName } from './tree.js';
 import type { Level, LinkSource } from './tree_rules.js';
 import { FillAgain } from './tree_rules.js';
 import type { Leaf } from './versions.js';
@@ -107,8 +107,7 @@ Promise<TreeFile> {
 async function link(dest: Destination, directory: TreeDirectory, name: Buffer, inode: InodeLine,
   source: LinkSource): Promise<TreeFile> {
   const names = source.names.map((each) => Buffer.from(each, 'latin1'));
-  const file = await inParent(dest.top, names,
-    (parent, first) => parent.openEntry(first));
+  const file = await openAt(dest.top, names);
   try {
     if ((await file.inode()).ino !== BigInt(source.ino)) {
       // FAT and many FUSE daemons have no stable inode numbers.

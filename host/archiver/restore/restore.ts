@@ -29,7 +29,7 @@ import { moveRestored, restoreInPlace } from './in_place.js';
 import { RestoredPairs } from './journal_pairs.js';
 import { purgesAfter } from './later_purges.js';
 import type { Listed, ListedLoss } from './listed.js';
-import { joinPath, selectListed, sortLosses } from './listed.js';
+import { selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
 import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
@@ -40,7 +40,7 @@ import type { Steps } from './steps.js';
 import { Substitutes } from './substitutes.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
-import { hasUnfinishedMode, looksUnfinished } from './tree.js';
+import { hasUnfinishedMode, joinPath, looksUnfinished } from './tree.js';
 
 export type { Source };
 
@@ -166,7 +166,7 @@ async function isDeleted({ access }: Recovery, { losses, mount }: RestoreOptions
     const current = await access.current.at(path);
     return current === null || (current.ino !== ino && looksUnfinished(current));
   }
-  await using inode = await unless(mount.volume.openPath(joinPath(path).subarray(1)),
+  await using inode = await unless(mount.volume.openPath(joinPath(path)),
     'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
   return inode === null || (Number(inode.ino) !== ino && looksUnfinished(inode.posix));
 }

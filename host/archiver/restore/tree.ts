@@ -92,10 +92,18 @@ export function temporaryName(name: Buffer): Buffer {
 export const splitPath = (path: Buffer): Buffer[] => path.toString('latin1').split('/')
   .filter((name) => name !== '').map((name) => Buffer.from(name, 'latin1'));
 
+export const joinPath = (names: readonly Buffer[]): Buffer =>
+  Buffer.from(names.map((name) => name.toString('latin1')).join('/'), 'latin1');
+
 /** Calls `use` with the directory and the last name of a path. It follows no symlink. */
 export async function inParent<T>(directory: TreeDirectory, [name, ...rest]: readonly Buffer[],
   use: (parent: TreeDirectory, name: Buffer) => Promise<T>): Promise<T> {
   if (rest.length === 0) return use(directory, name as Buffer);
   await using next = await directory.openDirectory(name as Buffer);
   return await inParent(next, rest, use);
+}
+
+/** Opens the entry at a path with the mode `path`. It follows no symlink. */
+export function openAt(directory: TreeDirectory, path: readonly Buffer[]): Promise<TreeFile> {
+  return inParent(directory, path, (parent, name) => parent.openEntry(name));
 }

@@ -19,6 +19,7 @@ import { parsePolicy } from '../policy/parser.js';
 import type { Policy } from '../policy/policy.js';
 import { usersOf } from '../policy/users.js';
 import { unless } from '../restore/directory.js';
+import { joinPath } from '../restore/tree.js';
 import { CLOSED_DIRECTORY } from '../restore/user/current_permissions.js';
 import type { KnownParts } from '../restore/user/known_parts.js';
 import { readChainState, readPartEntry } from '../restore/user/known_parts.js';
@@ -101,9 +102,6 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
   return await stateOf(ino, file.posix, crtime, acls, () => volume.links(ino));
 }
 
-const joined = (names: readonly Buffer[]): Buffer =>
-  Buffer.concat(names.flatMap((name) => [SLASH, name]).slice(1));
-
 /** Splits a path into as few relative paths as `Volume.lookUp` accepts. */
 function* piecesOf(path: Buffer): Generator<Buffer> {
   let rest = path;
@@ -129,7 +127,7 @@ async function lookUp(opened: OpenVolume, dir: number, path: Path): Promise<numb
 
   let ino = await opened.volume.lookUp?.(BigInt(dir), path.name);
   if (ino === undefined) {
-    await using file = await opened.volume.openPath(joined(namesOfPath(path)));
+    await using file = await opened.volume.openPath(joinPath(namesOfPath(path)));
     ino = file?.ino ?? null;
   }
   return ino === null ? null : Number(ino);
@@ -247,7 +245,7 @@ export class LiveVolume implements AsyncDisposable {
     if (await this.ask((opened) => Promise.resolve(isCovered(opened, path)))) return undefined;
 
     let ino = ROOT_INO;
-    for (const piece of piecesOf(joined(namesOfPath(path)))) {
+    for (const piece of piecesOf(joinPath(namesOfPath(path)))) {
       const next = await this.find(`piece ${ino} ${piece.toString('latin1')}`,
         async ({ volume }) => await volume.lookUp?.(ino, piece));
       if (next == null) return next;

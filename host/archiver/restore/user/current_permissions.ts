@@ -19,7 +19,7 @@ import { RowLookup } from '../../volume/row_pages.js';
 import type { Volume } from '../../volume/volume.js';
 import { unless } from '../directory.js';
 import type { TreeDirectory } from '../tree.js';
-import { inParent, looksUnfinished } from '../tree.js';
+import { looksUnfinished, openAt } from '../tree.js';
 import type { LiveInode } from './rights.js';
 import { ACCESS_ACL, ALL, protectionOf, rightsUnder } from './rights.js';
 
@@ -62,8 +62,7 @@ export class CurrentPermissions {
     if (path.length === 0) return protectionOf(this.root.file);
     if (this.submounts.covers(path)) return CLOSED_DIRECTORY;
     try {
-      await using file = await unless(inParent(this.root, path, (dir, name) => dir.openEntry(name)),
-        'ENOENT', 'ENOTDIR', 'ELOOP');
+      await using file = await unless(openAt(this.root, path), 'ENOENT', 'ENOTDIR', 'ELOOP');
       return file && await protectionOf(file);
     } catch (e) {
       // A FUSE mount that a user has made since the request began denies even root.
@@ -107,8 +106,7 @@ export class CurrentPermissions {
 
   private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
     if (this.submounts.covers(path)) return undefined;
-    await using file =
-      await inParent(this.root, path, (dir, name) => dir.openEntry(name)).catch(() => null);
+    await using file = await openAt(this.root, path).catch(() => null);
     return (await file?.inode())?.ino;
   }
 }
