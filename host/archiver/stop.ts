@@ -3,6 +3,7 @@
  */
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import type { Log } from '../observe/log.js';
 
 const STOPPED = 'ARCHIVE_STOPPED';
 /** The `code` of the error that every call throws once the mount is gone. */
@@ -21,6 +22,22 @@ export function isFatal(e: unknown): boolean {
 /** For work that only reports. */
 export function ignoreUnlessFatal(e: unknown): void {
   if (isFatal(e)) throw e;
+}
+
+/** For `.catch`: `value` in place of an error that is not fatal. */
+export function unlessFatal<T>(value: T): (e: unknown) => T {
+  return (e) => {
+    ignoreUnlessFatal(e);
+    return value;
+  };
+}
+
+/** Logs an error that ends only a part of a pass. @throws if it is fatal, or after a stop */
+export function warnUnlessFatal({ log, stop }: { log: Log; stop: Stop }, subject: string,
+  e: unknown): void {
+  ignoreUnlessFatal(e);
+  stop.check();
+  log.warn(`${subject}: ${asScoutfsError(e).message}`);
 }
 
 /** Cancels the loops of an agent. */

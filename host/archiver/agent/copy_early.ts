@@ -11,10 +11,11 @@
 import { forEachLimit } from '../../util/async.js';
 import type { Candidate } from '../copy/candidate.js';
 import { unexpired } from '../state/file_pins.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Pressure } from './pressure.js';
 
 /** In units of `tuning.pollMs`: the time for a catalogue part and the release after a copy. */
@@ -111,12 +112,7 @@ export class EarlyCopies {
     if (await volume.openFor?.(ino) === 'writing') return;
 
     this.open.delete(ino);
-    try {
-      await using file = await volume.open(ino);
-      await file?.touch();
-    } catch (e) {
-      // The copy cursor reports such a file.
-      if (isFatal(e)) throw e;
-    }
+    // The copy cursor reports a file that fails.
+    await withOpen(volume, ino, (file) => file.touch()).catch(ignoreUnlessFatal);
   }
 }

@@ -12,14 +12,13 @@
  * repeats a walk over ledgers.
  */
 import { isOlder } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import { STATE } from '../state/keys.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, ledgerDirs, ledgersIn, readLedger } from '../state/ledger.js';
-import { isFatal } from '../stop.js';
+import { warnUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { verifyCopy } from '../store/verify.js';
@@ -57,9 +56,7 @@ async function verifyContainer(ctx: Context, id: bigint): Promise<boolean> {
     }
     return isDone;
   } catch (e) {
-    if (isFatal(e)) throw e;
-    ctx.stop.check();
-    ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+    warnUnlessFatal(ctx, `container ${id}`, e);
     return false;
   }
 }

@@ -10,14 +10,13 @@
  * Invariant: each copy has its own time, so a restart or a second agent repeats hardly any reading.
  */
 import { isOlder } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { StateKey, ValueOf } from '../state/family.js';
 import { STATE } from '../state/keys.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, readLedger } from '../state/ledger.js';
-import { isFatal } from '../stop.js';
+import { warnUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { liveAgents } from '../store/heartbeat.js';
 import { walkLedgers } from '../store/ledger_walk.js';
@@ -138,9 +137,7 @@ class TapePass {
 
   private guarded<T>(id: bigint, work: () => Promise<T>): Promise<T | null> {
     return work().catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      this.ctx.stop.check();
-      this.ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+      warnUnlessFatal(this.ctx, `container ${id}`, e);
       this.failures++;
       return null;
     });

@@ -19,7 +19,7 @@ import {
 import type { Context } from '../store/context.js';
 import { markFailed } from '../store/inspect.js';
 import { changeAll } from '../volume/change_all.js';
-import type { Read } from '../volume/row_pages.js';
+import type { Row } from '../volume/row.js';
 import { rowPages } from '../volume/row_pages.js';
 import type { Inode, XattrChange } from '../volume/volume.js';
 import type { Queued } from './candidate.js';
@@ -55,19 +55,14 @@ function recordingOf({ file, segments, isComplete }: Confirmed, startMs: number)
 }
 
 /** Steps 2 and 3 in one transaction. @returns null if only single calls can do them */
-function replacementOf(read: Read<Recording>): XattrChange | null {
-  const { file: { earlier, hasLeftovers }, record, xattrs, isComplete } = read.item;
+function replacementOf(row: Row, { file, record, xattrs, isComplete }: Recording):
+XattrChange | null {
+  const { earlier, hasLeftovers } = file;
   if (earlier !== null && !hasSameBytes(earlier, record)) return null;
-  try {
-    const { row } = read;
-    if (row === null) return null;
-    const remove = hasLeftovers ? xattrsBeforeIn(row, record, isComplete, [record]) : [];
-    if (hasLeftovers && row.xattrs.has(FAILED)) remove.push(FAILED);
-    return { set: xattrs, remove, ...row.expected };
-  } catch {
-    // The single calls show the error.
-    return null;
-  }
+
+  const remove = hasLeftovers ? xattrsBeforeIn(row, record, isComplete, [record]) : [];
+  if (hasLeftovers && row.xattrs.has(FAILED)) remove.push(FAILED);
+  return { set: xattrs, remove, ...row.expected };
 }
 
 async function disagrees(ctx: Context, file: Inode, record: FileRecord, earlier: FileRecord):
@@ -120,13 +115,13 @@ export async function recordAll(ctx: Context, lines: CopyLines, startMs: number,
 
   const replacing = all.filter(({ change }) => change === null);
   for await (const page of rowPages(ctx, replacing, { batchOnly: true })) {
-    for (const read of page) if (!read.needsOpen) read.item.change = replacementOf(read);
+    // The single calls show an error.
+    for (const read of page) read.item.change = read.tryJudge(replacementOf);
   }
 
   await changeAll(ctx, all.filter(({ change }) => change !== null), {
     batch: (calls, some) => calls.record(some.map(({ change }) => change as XattrChange)),
     onBatched: (recording) => { count(ctx, recording); },
-    single: () => Promise.resolve(),
   });
   // One queue for all single calls, so that a file with a held inode lock delays no other.
   await forEachLimit(all.filter(({ isCreated }) => !isCreated), fileParallel, (recording) =>

@@ -19,7 +19,7 @@ import { containerOfInode, containerTimeMs, countsForPolicy, ledgerPath, readLed
   from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { ON_LEDGER } from '../state/xattrs.js';
-import { isFatal } from '../stop.js';
+import { unlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { probeCopy } from '../store/objects.js';
 import type { Range } from '../targets/target.js';
@@ -81,10 +81,7 @@ Promise<Map<number, Resumed>> {
   const found = new Map<number, Resumed>();
   for await (const ino of ctx.volume.search(name)) {
     // A segment whose ledger cannot be read is copied again.
-    const resumed = await resumedFrom(ctx, ino, name, c).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    });
+    const resumed = await resumedFrom(ctx, ino, name, c).catch(unlessFatal(null));
     if (resumed !== null) found.set(resumed.segment.offset, resumed);
   }
   return found;

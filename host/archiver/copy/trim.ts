@@ -6,8 +6,9 @@
  */
 import { totalLength } from '../format/segments.js';
 import { clip } from '../stage/stage_plan.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Row } from '../volume/row.js';
+import { withOpen } from '../volume/row_pages.js';
 import { isAutomatic } from '../volume/unwritten.js';
 import type { Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
@@ -21,9 +22,9 @@ boolean {
 
 /** Frees the automatic preallocation past EOF, unless the file has changed or has a writer. */
 export async function trimAutomatic(volume: Volume, ino: bigint, version: bigint): Promise<void> {
-  try {
-    await using file = await volume.open(ino);
-    if (file?.trim === undefined || await volume.openFor?.(ino) === 'writing') return;
+  // The copy is valid after an error here, and the release frees those blocks too.
+  await withOpen(volume, ino, async (file) => {
+    if (file.trim === undefined || await volume.openFor?.(ino) === 'writing') return;
     const stat = await file.stat();
     const end = roundUpToBlock(stat.size);
     const tail = clip(await file.extents(), 'unwritten', { offset: end, length: Infinity });
@@ -33,8 +34,5 @@ export async function trimAutomatic(volume: Volume, ino: bigint, version: bigint
     // The file system preallocates directly after the last block.
     if (tail.some((range) => range.offset + range.length > end + length)) return;
     await file.trim(end, length, version);
-  } catch (e) {
-    // The copy is valid without this, and the release frees those blocks too.
-    if (isFatal(e)) throw e;
-  }
+  }).catch(ignoreUnlessFatal);
 }

@@ -7,9 +7,11 @@
  *   - the files that were restored online have copies of their own before their tip is closed
  *   - a usable catalogue has the tree's files before a header says that it includes their tip
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { errnoError } from '../../observe/errors.js';
+import { hasMoreThan } from '../../util/async.js';
 import { Tips, mergeFrom } from '../catalogue/tips.js';
 import { copyNow } from '../copy/copy_now.js';
+import { nullIfCode } from '../expected_errors.js';
 import type { Recovery } from '../restore/recovery.js';
 import { STATE } from '../state/keys.js';
 import { readAppliedTips, writeAppliedTips } from '../state/pending_recovery.js';
@@ -63,10 +65,7 @@ async function closeOrStore(ctx: Context, recovery: Recovery, tips: readonly str
   const firstSeq = earlierSeq < seq ? earlierSeq : seq;
   const range = { firstSeq, lastSeq: await ctx.state.settle(ctx.clock) };
 
-  const batches = restoredWithoutCopy(ctx, range);
-  const needsCopies = (await batches.next()).done !== true;
-  await batches.return();
-
+  const needsCopies = await hasMoreThan(restoredWithoutCopy(ctx, range), 0);
   const hasChain = (await ctx.catalogue.state()).head !== null;
   if (needsCopies || hasChain) await writeAppliedTips(ctx.volume, { tips, ...range });
   else await closeTips(ctx, recovery, tips);
@@ -78,9 +77,7 @@ export async function deferPublication(ctx: Context, recovery: Recovery, tips: r
   if (tips.length > 0) await closeOrStore(ctx, recovery, tips, seq);
 
   // The attempt enters a part in the volume, so that a later roll-forward deletes nothing.
-  await publish(ctx).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
-  });
+  await publish(ctx).catch(nullIfCode('CATALOGUE_NOT_WRITTEN'));
 }
 
 /** For the agent. @throws NOT_OWNER; EAGAIN while the targets do not accept the writes */

@@ -17,7 +17,7 @@ import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, moreName, readLedgerOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
-import { isFatal } from '../stop.js';
+import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
 import type { Written } from '../store/objects.js';
@@ -181,18 +181,15 @@ export class OnlineSource {
   /** The retry of a failed verification compares the file with its record, and keeps both. */
   private async requestVerification({ ino, segment }: Entry): Promise<void> {
     const { ctx } = this;
-    try {
-      await using file = await ctx.volume.open(ino);
-      const view = file && await inspect(ctx, file);
+    // The repair of the container must go on after an error, and `reject` has logged the file.
+    await withOpen(ctx.volume, ino, async (file) => {
+      const view = await inspect(ctx, file);
       // A write or a release explains the difference.
-      if (file === null || view?.failure !== null || !await isOnline(file, segment) ||
+      if (view?.failure !== null || !await isOnline(file, segment) ||
         view.record?.segments.some((each) => keyOf(each) === keyOf(segment)) !== true) return;
       await markFailed(ctx, ino, 'verify', errnoError('EUCLEAN', DIFFERS.message),
         { isLogged: true });
-    } catch (e) {
-      // The repair of the container must go on, and `reject` has logged the file.
-      if (isFatal(e)) throw e;
-    }
+    }).catch(ignoreUnlessFatal);
   }
 
   private async reject({ ino, segment }: Entry, why: Error): Promise<void> {

@@ -13,9 +13,9 @@
  *   - no single inode, whether it fails or blocks, delays the others for more than a few seconds
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
+import { forEachLimit, withTimeout } from '../../util/async.js';
 import { Cursor, endOf, shareOf } from '../state/cursor.js';
-import { Stop, isFatal } from '../stop.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import { rowPages } from '../volume/row_pages.js';
@@ -164,7 +164,6 @@ export class QuotaPass {
     const { ctx, deferred, visiting } = this;
     ctx.stop.check();
     if (visiting.size >= BLOCKED_MAX) throw errnoError('EBUSY', 'too many inodes are locked');
-    const timeout = new Stop(ctx.clock);
     try {
       if (visiting.has(ino)) throw errnoError('EBUSY', 'it is locked');
       if (this.isWaitedFor(ino)) {
@@ -173,10 +172,8 @@ export class QuotaPass {
         throw errnoError('EBUSY', 'its writer is waiting for space');
       }
       visiting.add(ino);
-      const changed = await Promise.race([
-        chargeInode(ctx.volume, ino).finally(() => visiting.delete(ino)),
-        timeout.sleep(VISIT_LIMIT_MS).then(() => null),
-      ]);
+      const changed = await withTimeout(ctx.clock, VISIT_LIMIT_MS,
+        chargeInode(ctx.volume, ino).finally(() => visiting.delete(ino)));
       if (changed === null) throw errnoError('EBUSY', 'it is locked');
       this.hasChanges ||= changed;
       deferred.delete(ino);
@@ -185,8 +182,6 @@ export class QuotaPass {
       const nowMs = ctx.clock.monotonicMs();
       deferred.set(ino, { sinceMs: deferred.get(ino)?.sinceMs ?? nowMs, dueMs: nowMs + RETRY_MS,
         why: asScoutfsError(e).message });
-    } finally {
-      timeout.stop();
     }
   }
 }

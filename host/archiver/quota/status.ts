@@ -1,8 +1,7 @@
 /**
  * Whether anything maintains the quota totals, for `scoutfs quota`, `archive policy` and `doctor`.
  */
-import { asScoutfsError } from '../../observe/errors.js';
-import { nullIfCode } from '../expected_errors.js';
+import { nullIfCode, nullIfErrno } from '../expected_errors.js';
 import type { Policy } from '../policy/policy.js';
 import { earliest, readCursor, shareOf } from '../state/cursor.js';
 import { limitOf } from '../state/quota_accounts.js';
@@ -23,11 +22,8 @@ export type Accounting = 'no_policy' | 'off' | 'no_agent' | 'behind' | 'current'
 /** The number of limits that nothing would maintain under a policy. */
 export async function unmaintainedLimits(volume: Volume, policy: Policy): Promise<number> {
   if (policy.quotas === true) return 0;
-  const rules = await volume.quotaRules().catch((e: unknown) => {
-    // A volume of format 1 has no quotas.
-    if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
-    return [];
-  });
+  // A volume of format 1 has no quotas.
+  const rules = await volume.quotaRules().catch(nullIfErrno('EOPNOTSUPP')) ?? [];
   return rules.filter((rule) => limitOf(rule)?.isExceeded === false).length;
 }
 

@@ -13,9 +13,9 @@
  *     under its name, keeps what the target's own catalogue has of it.
  *   - `keep` passes, by the clock and by uptime, between two such findings
  */
-import { asScoutfsError } from '../../observe/errors.js';
 import type { U64Set } from '../../util/u64_set.js';
 import type { Need, Needs } from '../catalogue/needs.js';
+import { nullIfErrno } from '../expected_errors.js';
 import { ON_LEDGER } from '../state/xattrs.js';
 import type { Context } from '../store/context.js';
 import type { Volume } from '../volume/volume.js';
@@ -25,10 +25,7 @@ import { catalogueNeeds } from './witness.js';
 export const UNNEEDED = ON_LEDGER.unneeded.xattr;
 
 async function exists(volume: Volume, path: Buffer): Promise<boolean> {
-  await using file = await volume.openPath(path).catch((e: unknown) => {
-    if (asScoutfsError(e).errno !== 'ENOTDIR') throw e;
-    return null;
-  });
+  await using file = await volume.openPath(path).catch(nullIfErrno('ENOTDIR'));
   return file !== null;
 }
 

@@ -26,7 +26,7 @@ import { STATE } from '../state/keys.js';
 import type { ObjectId } from '../state/ledger.js';
 import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
   from '../state/ledger.js';
-import { isFatal } from '../stop.js';
+import { unlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { DUMP_PREFIX } from '../store/dumps.js';
 import { MARKER_KEY, README_KEY, checkMarker, formOf } from '../targets/marker.js';
@@ -120,11 +120,7 @@ class LockPass {
     await ctx.checkOwner();
     await forEachLimit(batch, REQUESTS_PER_SLOT * spec.parallel, async ({ key, id, isHidden }) => {
       ctx.stop.check();
-      const isNeeded = await this.isNeeded(key).catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        return true;
-      });
-      if (!isNeeded) return;
+      if (!await this.isNeeded(key).catch(unlessFatal(true))) return;
       if (isHidden === true) this.hidden++;
       // The audit reports a missing object.
       await locks.extend(key, id).catch(unlessMissing).catch(async (e: unknown) => {

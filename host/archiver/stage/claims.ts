@@ -13,7 +13,7 @@ import { decodeJson } from '../../observe/archive/stored.js';
 import type { HeldLease } from '../state/lease.js';
 import { hold } from '../state/lease.js';
 import { ON_AGENTS } from '../state/xattrs.js';
-import { isFatal } from '../stop.js';
+import { unlessFatal } from '../stop.js';
 import type { Caller } from '../store/caller.js';
 import type { Context } from '../store/context.js';
 import type { Claims } from '../store/fetch.js';
@@ -46,13 +46,6 @@ const UNWRITTEN: HeldLease =
 function nameOf({ items, target }: Transfer): string {
   const { container, at } = (items[0] as Wanted).segment;
   return `${FETCH}${container}${target.spec.sequential ? '' : `.${at}`}`;
-}
-
-function unlessFatal<T>(value: T): (e: unknown) => T {
-  return (e) => {
-    if (isFatal(e)) throw e;
-    return value;
-  };
 }
 
 export class FetchClaims implements Claims {

@@ -7,7 +7,7 @@
 import { decodeAcl } from '../../core/acl.js';
 import type { Peer } from '../../env/os/agent_socket.js';
 import { MAY_READ, MAY_WRITE, permits } from '../../fs/permission.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { nullIfErrno } from '../expected_errors.js';
 import { Row } from '../volume/row.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
@@ -20,12 +20,9 @@ export type Subject = Row | Inode;
 
 /** Tests for the `MAY_` bits of one inode. A malformed ACL grants nothing. */
 export async function rightsTo(peer: Peer, inode: Subject): Promise<(want: number) => boolean> {
+  // EOPNOTSUPP: the mount has the option noacl.
   const stored = inode instanceof Row ? inode.xattr(ACL)
-    : await inode.getXattr(ACL).catch((e: unknown) => {
-      // The mount has the option noacl.
-      if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
-      return null;
-    });
+    : await inode.getXattr(ACL).catch(nullIfErrno('EOPNOTSUPP'));
   const acl = stored && decodeAcl(stored);
   return (want) => (stored === null || acl !== null) &&
     permits(inode.posix, acl, { ...peer, groups: () => peer.groups }, want);

@@ -84,10 +84,10 @@ export class Read<T = unknown> {
   }
 
   /** For a caller that leaves errors to another step. @returns null after one, or without a row */
-  tryJudge<R>(judge: (row: Row) => R): R | null {
+  tryJudge<R>(judge: (row: Row, item: T) => R): R | null {
     try {
       const row = this.rowOrNull;
-      return row && judge(row);
+      return row && judge(row, this.item);
     } catch (e) {
       ignoreUnlessFatal(e);
       return null;
