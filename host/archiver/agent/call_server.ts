@@ -13,6 +13,7 @@ import { textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CallKind } from '../state/calls.js';
 import { CALLER, pageName, pagesOf, readMessage, writeMessage } from '../state/calls.js';
+import { readLeases } from '../state/lease.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { commandTargets } from '../store/drives.js';
@@ -46,8 +47,8 @@ export class CallServer {
     const names = new Set(await agentsFile.hiddenXattrNames());
     const pages = pagesOf(names);
     // A listing is not atomic, so it can have a call without the lease that was written before it.
-    const live = await this.liveCallers(new Set([...pages.map(({ caller }) => CALLER + caller),
-      ...[...names].filter((name) => name.startsWith(CALLER))]));
+    const callers = pages.map(({ caller }) => CALLER + caller);
+    const live = await this.liveCallers(new Set([...callers, ...names]));
     for (const { name, caller } of pages) {
       if (!live.has(CALLER + caller) && names.delete(name)) await agentsFile.removeXattr(name);
     }
@@ -73,11 +74,8 @@ export class CallServer {
 
   /** Also removes the leases that have expired. */
   private async liveCallers(names: ReadonlySet<string>): Promise<Map<string, Lease>> {
-    const [{ agentsFile }, values] = [this.ctx.state, new Map<string, Uint8Array>()];
-    for (const name of names) {
-      const value = await agentsFile.getXattr(name);
-      if (value !== null) values.set(name, value);
-    }
+    const { agentsFile } = this.ctx.state;
+    const values = await readLeases(agentsFile, CALLER, names);
     const live = this.leases.live(values);
     for (const name of values.keys()) if (!live.has(name)) await agentsFile.removeXattr(name);
     return live;

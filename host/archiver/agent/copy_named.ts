@@ -4,11 +4,11 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { printable } from '../../util/text.js';
-import type { Survey } from '../catalogue/catalogue.js';
 import { catalogueNow } from '../copy/catalogue_now.js';
 import { copyNow } from '../copy/copy_now.js';
 import type { Healer } from '../keeper/heal.js';
 import { healNow } from '../keeper/heal_now.js';
+import { laggingTargets } from '../reclaim/release_evidence.js';
 import { BUSY_TEXT, isBusy, markBusy, unmarkBusy } from '../state/busy.js';
 import { countsForPolicy } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
@@ -154,24 +154,20 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
 async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: ReadonlyMap<F, Copied>,
   onFailure: (file: F, reason: string) => void): Promise<void> {
   const { catalogue } = ctx;
-  const lagging = ({ targets }: Survey, [{ ino }, file]: [F, Copied]): string[] =>
-    file.targets.filter((name) => {
-      const { seq = 0n, failed = [] } = targets.get(name) ?? {};
-      return seq < file.metaSeq || failed.includes(Number(ino));
-    });
   try {
     await ctx.state.settle(ctx.clock);
     await catalogueNow(ctx);
     const first = await catalogue.survey();
-    const names = new Set([...copied].flatMap((entry) => lagging(first, entry)));
+    const names = new Set([...copied].flatMap(([{ ino }, { targets, metaSeq }]) =>
+      laggingTargets(first, targets, ino, metaSeq)));
     if (names.size === 0) return;
     for (const name of names) await ctx.targets.get(name).require();
     const { errors } = await catalogue.maintain({ keepMs: null, isForRelease: true });
     const second = await catalogue.survey();
-    for (const entry of copied) {
-      const behind = lagging(second, entry);
+    for (const [file, { targets, metaSeq }] of copied) {
+      const behind = laggingTargets(second, targets, file.ino, metaSeq);
       if (behind.length === 0) continue;
-      onFailure(entry[0], `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
+      onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
         errors[0] ?? "see 'scoutfs archive status'"}`);
     }
   } catch (e) {

@@ -15,11 +15,12 @@ import { USAGE_ROWS, pinnedIn, spaceIn, usageRowOf } from '../quota/user_counts.
 import type { Usage } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
-import { PIN_REVOKED, pinEdit, pinName, readPin, writePin } from '../state/file_pins.js';
+import { PIN_REVOKED, applyPinEdit, pinEdit, pinName, readPin, writePin }
+  from '../state/file_pins.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { XattrEdit } from '../volume/change_all.js';
-import { editInBatches, editOpen } from '../volume/change_all.js';
+import { editInBatches } from '../volume/change_all.js';
 import type { Row } from '../volume/row.js';
 import { withOpen } from '../volume/row_pages.js';
 import { isStatePath } from '../volume/state_paths.js';
@@ -93,11 +94,7 @@ export class Inheritance {
       },
       single: (ino) => this.onOpen(ino, async (file) => {
         const edit = this.applies(file.posix) && this.judge(await usageRowOf(file, uid), pin);
-        if (!edit) return;
-
-        // The mark goes first, because a retry skips a file that has its pin.
-        for (const name of edit.remove ?? []) await file.removeXattr(name);
-        if (await editOpen(file, { ...edit, remove: [] })) noteEdited(file, edit);
+        if (edit && await applyPinEdit(file, edit)) noteEdited(file, edit);
       }),
     });
     return pinned;

@@ -18,7 +18,7 @@ import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { bytesText, hex16 } from '../../util/text.js';
 import { spaceWaitMsOf } from '../policy/policy.js';
 import type { StageService } from '../stage/stage.js';
-import { PolledLease } from '../state/lease.js';
+import { PolledLease, readLeases } from '../state/lease.js';
 import { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
@@ -45,17 +45,6 @@ const NAMED_MAX = 3;
 interface OwnLeases {
   promise: PolledLease;
   demand: PolledLease;
-}
-
-/** The entries of one kind, by name. */
-export async function readLeases({ state: { agentsFile } }: Context, kind: string,
-  names?: readonly string[]): Promise<Map<string, Uint8Array>> {
-  const values = new Map<string, Uint8Array>();
-  for (const name of names ?? await agentsFile.hiddenXattrNames()) {
-    const value = name.startsWith(kind) ? await agentsFile.getXattr(name) : null;
-    if (value !== null) values.set(name, value);
-  }
-  return values;
 }
 
 /** For an agent that exits. A promise from after `stoppedMs` is that of its successor. */
@@ -186,7 +175,7 @@ export class Pressure {
   async readDemands(): Promise<void> {
     const { agentsFile } = this.ctx.state;
     this.xattrNames = await agentsFile.hiddenXattrNames();
-    const values = await readLeases(this.ctx, DEMAND, this.xattrNames);
+    const values = await readLeases(agentsFile, DEMAND, this.xattrNames);
     const live = this.leases.live(values);
     this.demands = [...live.values()];
     this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));

@@ -2,7 +2,7 @@
  * Keeps the search for files to release short on a volume where few inodes qualify.
  *
  * Normally `GapSearch` has marked the long runs of other inodes before space is needed. Where it
- * has not been yet, as after `init`, `NewestFiles` searches from the end of the meta index, where a
+ * has not been yet, as after `init`, `WalkBack` searches from the end of the meta index, where a
  * copy or a stage puts a file.
  *
  * Invariant: neither decides whether a file may be released, and the release cursor still visits
@@ -10,7 +10,8 @@
  */
 import { inBatches } from '../../util/async.js';
 import { allocatedIn, hidesAllocated } from '../reclaim/prealloc.js';
-import { ALL_SHARES, Cursor, earliest, endOf, readCursor } from '../state/cursor.js';
+import type { Cursor } from '../state/cursor.js';
+import { earliest, endOf, readCursor } from '../state/cursor.js';
 import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
@@ -101,49 +102,26 @@ export async function batchBefore({ tuning, volume }: Context, lastSeq: bigint):
   return endOf(seq);
 }
 
-/** As `batchBefore`, but at least one transaction, which can have more than a batch. */
-export async function stepBack(ctx: Context, lastSeq: bigint): Promise<bigint> {
-  const { seq } = await batchBefore(ctx, lastSeq);
-  return seq < lastSeq ? seq : lastSeq - 1n;
-}
+/** Goes back from the end of the index, batch by batch. */
+export class WalkBack<W extends { cursor: Cursor } = { cursor: Cursor }> {
+  private batch: { walker: W; fromSeq: bigint; lastSeq: bigint } | null = null;
 
-export interface Walk {
-  cursor: Cursor;
-  lastSeq: bigint;
-}
+  /** @param start creates the cursor of a batch */
+  constructor(private readonly ctx: Context,
+    private readonly start: (from: Position) => Promise<W>) {}
 
-/** One walk follows the end of the index, and one goes back from there, batch by batch. */
-export class NewestFiles {
-  private back: Walk | null = null;
+  /** @param endSeq where the first batch ends @returns null once it has met the cursor `main` */
+  async next(main: Cursor, endSeq: bigint): Promise<{ walker: W; lastSeq: bigint } | null> {
+    const { batch } = this;
+    if (batch?.walker.cursor.hasReached(batch.lastSeq) === false) return batch;
 
-  private constructor(private readonly ctx: Context, private readonly shares: readonly number[],
-    private readonly forward: Cursor, private oldestSeq: bigint) {}
+    const lastSeq = batch?.fromSeq ?? endSeq;
+    if (main.hasReached(lastSeq - 1n)) return null;
 
-  static async start(ctx: Context, shares: readonly number[], lastSeq: bigint):
-  Promise<NewestFiles> {
-    const from = await batchBefore(ctx, lastSeq);
-    return new NewestFiles(ctx, shares, await unsavedCursor(ctx, shares, from), from.seq);
+    // A batch has at least one transaction, however large that is.
+    const { seq } = await batchBefore(this.ctx, lastSeq);
+    const fromSeq = seq < lastSeq ? seq : lastSeq - 1n;
+    this.batch = { walker: await this.start(endOf(fromSeq)), fromSeq, lastSeq };
+    return this.batch;
   }
-
-  /** @param main the release cursor, at which the walk back ends */
-  async *walks(main: Cursor, lastSeq: bigint): AsyncGenerator<Walk> {
-    const { ctx, oldestSeq } = this;
-    yield { cursor: this.forward, lastSeq };
-    if (this.back?.cursor.hasReached(this.back.lastSeq) !== false) {
-      if (main.hasReached(oldestSeq - 1n)) return;
-      this.oldestSeq = await stepBack(ctx, oldestSeq);
-      this.back = { lastSeq: oldestSeq,
-        cursor: await unsavedCursor(ctx, this.shares, endOf(this.oldestSeq)) };
-    }
-    if (this.back.lastSeq <= lastSeq) yield this.back;
-  }
-}
-
-export async function unsavedCursor({ state, volume }: Context, shares: readonly number[],
-  at: Position): Promise<Cursor> {
-  const cursor = new Cursor(volume, state, 'release');
-  await cursor.assign(shares);
-  cursor.follow(ALL_SHARES.map(() => at));
-  cursor.hold();
-  return cursor;
 }

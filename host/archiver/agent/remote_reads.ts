@@ -10,7 +10,9 @@ import { countOf, encodeJson, fieldsOf, listOf, u64Of } from '../../observe/arch
 import { forEachLimit, groupBy } from '../../util/async.js';
 import { decodePurpose } from '../stage/purpose.js';
 import type { StageResult, StageService } from '../stage/stage.js';
+import { DONE } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
+import { overlaps } from '../stage/stage_plan.js';
 import { piecesOfRun, runsOf } from '../state/piece_hashes.js';
 import type { Segment } from '../state/record.js';
 import type { Stop } from '../stop.js';
@@ -23,7 +25,6 @@ interface Item extends Range {
   isWindow: boolean;
 }
 
-const DONE: StageResult = { outcome: 'done' };
 const UNLINKED: StageResult = { outcome: 'retry', cause: 'unlinked',
   reason: 'it is deleted, so a host with a drive cannot open it' };
 
@@ -47,17 +48,15 @@ async function needsOf({ volume }: Context, stager: StageService, item: Item,
     await using file = await volume.open(item.ino);
     return file === null ? UNLINKED : DONE;
   }
-  const overlaps = ({ offset, length }: Range): boolean =>
-    offset < item.offset + item.length && item.offset < offset + length;
-  const needs = planned.filter(({ segment }) => overlaps(segment));
+  const needs = planned.filter(({ segment }) => overlaps(segment, item));
   const [need] = needs;
   if (need === undefined || need.segment.length <= item.length) return needs;
   // The caller streams this segment in pieces.
   const pieces = await stager.pieces.split(item.ino, need.segment, { isForwarded: true });
   if (!Array.isArray(pieces)) return pieces;
 
-  const parts = pieces.filter(overlaps)
-    .flatMap((part) => runsOf(piecesOfRun(part).filter(overlaps), Infinity));
+  const parts = pieces.filter((part) => overlaps(part, item)).flatMap((part) =>
+    runsOf(piecesOfRun(part).filter((piece) => overlaps(piece, item)), Infinity));
   return parts.map((segment) =>
     ({ ...need, segment, offlineBytes: Math.min(segment.length, need.offlineBytes) }));
 }

@@ -11,6 +11,7 @@
  * Invariant: all functions are pure.
  */
 import { groupBy } from '../../util/async.js';
+import { offlineBytesOf } from '../stage/stage_plan.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Space } from '../volume/volume.js';
 
@@ -75,9 +76,6 @@ export function keptFreeFor(file: Requested, restBytes: number, device: Device):
   // A small request is served even on a device that stays above the high watermark.
   return restBytes <= device.freeBytes - spareBytes / 2 ? spareBytes / 2 : spareBytes;
 }
-
-export const offlineBytesOf = (files: readonly Requested[]): number =>
-  files.reduce((sum, { offlineBytes }) => sum + offlineBytes, 0);
 
 /** @param files the waiting files of one backlog, in their order */
 export function wantedBytesOf(files: readonly Requested[], device: Device): number {

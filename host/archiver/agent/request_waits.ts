@@ -7,15 +7,15 @@
  *     and waiting costs neither reads nor tape loads
  *   - while a process waits for space, a request takes none of what is freed for that process
  */
+import { offlineBytesOf } from '../stage/stage_plan.js';
 import { readUnread } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import { MINUTE_MS } from '../tuning.js';
 import { withOpen } from '../volume/row_pages.js';
 import type { Pressure } from './pressure.js';
 import type { Backlog, Device, Origin, Requested } from './request_room.js';
-import {
-  groupRequests, isSameRequest, keptFreeFor, offlineBytesOf, spareBytesOf, wantedBytesOf,
-} from './request_room.js';
+import { groupRequests, isSameRequest, keptFreeFor, spareBytesOf, wantedBytesOf }
+  from './request_room.js';
 
 /** For how long a backlog waits for the release of idle files before it uses the spare space. */
 const PATIENCE_MS = 5 * MINUTE_MS;

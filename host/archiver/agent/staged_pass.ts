@@ -11,9 +11,7 @@ import type { StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
 import type { Pressure } from './pressure.js';
-
-/** Ownership and policy are checked again after this many files. */
-const BATCH_FILES = 1000;
+import { BATCH_FILES } from './release_pass.js';
 
 /** Releases one batch, if a process waits for space. @returns whether it has freed any */
 export async function releaseStaged(ctx: Context, stager: StageService, pressure: Pressure):

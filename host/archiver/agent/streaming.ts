@@ -13,6 +13,7 @@
  *   - no waiter waits for a release that another task has started: its hashing may be that waiter
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { totalLength } from '../format/segments.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseSegments } from '../reclaim/release.js';
 import type { StageResult, StageService } from '../stage/stage.js';
@@ -199,7 +200,7 @@ export class Streaming {
     const extents = await file.extents(spanOf(needs.map((need) => need.segment)));
     const units = needs.flatMap((need) => stager.pieces.known(need.segment)?.map((segment) => ({
       ...need, segment,
-      offlineBytes: clip(extents, 'offline', segment).reduce((sum, r) => sum + r.length, 0),
+      offlineBytes: totalLength(clip(extents, 'offline', segment)),
     })) ?? need).filter((need) => need.offlineBytes > 0);
     return { units, hasOnline: (await file.stat()).onlineBlocks > 0 };
   }

@@ -14,7 +14,6 @@ import { DEMAND, INOS_MAX, Leases, PROMISE, promiseOf }
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { whileServing } from '../agent/serving.js';
-import { readLeases } from '../agent/pressure.js';
 import { WaiterService } from '../agent/waiters.js';
 import { allocatedIn, hidesAllocated } from '../reclaim/prealloc.js';
 import { loadFacts, whyKept } from '../reclaim/release.js';
@@ -22,6 +21,7 @@ import type { StageService } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/room.js';
 import { unlessNoSpace } from '../stage/stage_plan.js';
 import { earliest, readCursor } from '../state/cursor.js';
+import { readLeases } from '../state/lease.js';
 import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView, Ledgers } from '../store/inspect.js';
@@ -106,7 +106,7 @@ export class StageRoom {
   }
 
   private async canAgentsFree(): Promise<boolean> {
-    const promises = this.promises.live(await readLeases(this.ctx, PROMISE));
+    const promises = this.promises.live(await readLeases(this.ctx.state.agentsFile, PROMISE));
     return [...promises.values()].some((promise) => promise.exhaustedSeq === 0n);
   }
 

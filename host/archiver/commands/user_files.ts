@@ -18,11 +18,10 @@ import { USAGE_ROWS, countUsage, hasRequest, limitsOf, pinnedIn, spaceIn, usageR
 import type { Usage } from '../quota/user_usage.js';
 import { NO_USAGE, loadUsage, saveUsage, sumOf, usageUids, withUsageLock }
   from '../quota/user_usage.js';
-import { BUSY_TEXT, despiteLease, isBusy } from '../state/busy.js';
+import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import {
-  PIN_REVOKED, endOfEntries, isPinName, pinEdit, pinIn, pinsIn, pinsToRemove, readPin, unexpired,
-  writePin,
+  applyPinEdit, endOfEntries, isPinName, pinEdit, pinIn, pinsIn, pinsToRemove, readPin, unexpired,
 } from '../state/file_pins.js';
 import { addRequest, isRequestXattr, requestEdit } from '../state/stage_requests.js';
 import type { Stop } from '../stop.js';
@@ -258,8 +257,7 @@ export class UserFiles {
         : { result: { bytes: row.posix.size }, edit: pinEdit(row, pinOf(row)) }),
       single: async (file) => {
         const next = isDirectory(file) ? await this.firstNewEntry(file) : undefined;
-        await despiteLease(() => file.removeXattr(PIN_REVOKED));
-        await writePin(file, { ...pinOf(file), next });
+        await applyPinEdit(file, pinEdit(null, { ...pinOf(file), next }));
         return isDirectory(file) ? {} : { bytes: file.posix.size };
       },
     });

@@ -14,7 +14,7 @@
  */
 import type { U64Set } from '../../util/u64_set.js';
 import type { Copy, Ledger, ObjectId } from '../state/ledger.js';
-import { isReadable, isRetained, isSameObject } from '../state/ledger.js';
+import { isAmong, isReadable, isRetained } from '../state/ledger.js';
 import type { MemberRange } from '../state/record.js';
 import { holds } from '../store/inspect.js';
 
@@ -45,7 +45,7 @@ export function holdsPurged(copy: Copy, { purged }: Pick<Erasure, 'purged'>): bo
 }
 
 export function isSelected(object: ObjectId, { objects }: Erasure): boolean {
-  return objects.some((each) => isSameObject(each, object));
+  return isAmong(objects, object);
 }
 
 /** Whether nothing in the container has to survive. */

@@ -13,7 +13,7 @@ import { repack } from '../format/container_repack.js';
 import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
 import {
-  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isRetained, isSameObject, isUnused, ledgerPath,
+  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isAmong, isRetained, isSameObject, isUnused, ledgerPath,
   markExpired, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { isNeeded } from '../state/members.js';
@@ -80,7 +80,7 @@ function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): v
   assert(keepMs !== null, "nothing is deleted with 'keep: forever'");
   for (const o of objects) {
     const retired = rule !== 'replaced' ? ledger.dead
-      : ledger.old.find(({ target, key }) => target === o.target && key === o.key);
+      : ledger.old.find((old) => isSameObject(old, o));
     assert(retired != null && isOlder(retired.since, f.nowMs, keepMs), "'keep' has passed");
     assert(!isInPolicy(f, o) || f.targets.get(o.target)?.isReachable === true,
       'the target was seen after the search');
@@ -99,8 +99,7 @@ function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): v
 async function judgeAgain(o: Doomed, ledger: Ledger, facts: Facts, e: Execution): Promise<void> {
   const targets = await e.targets();
   if (targets === facts.targets || judge(ledger, { ...facts, targets }).some((verdict) =>
-    verdict.action === 'delete' &&
-    verdict.objects.some(({ target, key }) => target === o.target && key === o.key))) return;
+    verdict.action === 'delete' && isAmong(verdict.objects, o))) return;
   throw errnoError('EAGAIN', `${o.key} stays: target ${o.target} is unreachable or behind now`);
 }
 

@@ -26,8 +26,8 @@ import type { Need } from '../catalogue/needs.js';
 import { distinct, withinGapLimit } from '../keeper/allotment.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../state/ledger.js';
 import {
-  containerTimeMs, countsForPolicy, isReadable, isRetained, isUnused, lackingTargets, lockOn,
-  objectName,
+  containerTimeMs, countsForPolicy, isReadable, isRetained, isSameObject, isUnused, lackingTargets,
+  lockOn, objectName,
 } from '../state/ledger.js';
 import type { Members } from '../state/members.js';
 import { isNeeded } from '../state/members.js';
@@ -66,7 +66,7 @@ export function isInPolicy({ policy }: PlainFacts, { target }: ObjectId): boolea
 }
 
 function copyOf({ copies }: Ledger, o: ObjectId): Copy | null {
-  return copies.find(({ target, key }) => target === o.target && key === o.key) ?? null;
+  return copies.find((copy) => isSameObject(copy, o)) ?? null;
 }
 
 function isOnFullTarget({ copies }: Ledger, f: Facts): boolean {

@@ -11,7 +11,7 @@
 import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import { decodeJson } from '../../observe/archive/stored.js';
 import type { HeldLease } from '../state/lease.js';
-import { hold } from '../state/lease.js';
+import { hold, readLeases } from '../state/lease.js';
 import { ON_AGENTS } from '../state/xattrs.js';
 import { unlessFatal } from '../stop.js';
 import type { Caller } from '../store/caller.js';
@@ -144,9 +144,8 @@ export class FetchClaims implements Claims {
     const { clock, state: { agentsFile } } = this.ctx;
     if (clock.monotonicMs() - this.sweptMs < HOUR_MS) return;
     this.sweptMs = clock.monotonicMs();
-    for (const name of await agentsFile.hiddenXattrNames()) {
-      const value = name.startsWith(FETCH) ? await agentsFile.getXattr(name) : null;
-      if (value !== null && this.isExpired(value)) await agentsFile.removeXattr(name);
+    for (const [name, value] of await readLeases(agentsFile, FETCH)) {
+      if (this.isExpired(value)) await agentsFile.removeXattr(name);
     }
   }
 }

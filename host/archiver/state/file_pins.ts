@@ -9,9 +9,11 @@
  */
 import { countOf, decodeJson, encodeJson, textOf } from '../../observe/archive/stored.js';
 import type { XattrEdit } from '../volume/change_all.js';
+import { editOpen } from '../volume/change_all.js';
 import type { XattrRow } from '../volume/row.js';
 import { xattrRowOf } from '../volume/row.js';
 import type { Inode } from '../volume/volume.js';
+import { despiteLease } from './busy.js';
 import { ON_FILE } from './xattrs.js';
 
 const PIN = ON_FILE.pin.xattr;
@@ -74,9 +76,17 @@ export function pinXattr({ uid, ...value }: FilePin):
   return { name: pinName(uid), value: encodeJson(value), create: false };
 }
 
-/** Gives an inode a pin, in place of the mark of a revoked one. */
-export function pinEdit(row: XattrRow, pin: FilePin): Required<XattrEdit> {
-  return { set: [pinXattr(pin)], remove: row.xattrs.has(PIN_REVOKED) ? [PIN_REVOKED] : [] };
+/** Gives an inode a pin, in place of the mark of a revoked one. @param row null if not read */
+export function pinEdit(row: XattrRow | null, pin: FilePin): Required<XattrEdit> {
+  const mayHaveMark = row === null || row.xattrs.has(PIN_REVOKED);
+  return { set: [pinXattr(pin)], remove: mayHaveMark ? [PIN_REVOKED] : [] };
+}
+
+/** Its single calls. The mark goes first, because a retry skips a file that has its pin. */
+export async function applyPinEdit(file: Inode, { set = [], remove = [] }: XattrEdit):
+Promise<boolean> {
+  for (const name of remove) await despiteLease(() => file.removeXattr(name));
+  return editOpen(file, { set });
 }
 
 export function writePin(file: Inode, pin: FilePin, only?: 'replace'): Promise<boolean> {

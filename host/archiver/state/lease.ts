@@ -74,6 +74,17 @@ async function renewUntil(disposal: Stop, file: LeaseFile, name: string,
   if (await isOwn()) await file.removeXattr(name);
 }
 
+/** The values of the leases of one kind, by name. @param names a listing of the file's xattrs */
+export async function readLeases(file: Inode, kind: string, names?: Iterable<string>):
+Promise<Map<string, Buffer>> {
+  const values = new Map<string, Buffer>();
+  for (const name of names ?? await file.hiddenXattrNames()) {
+    const value = name.startsWith(kind) ? await file.getXattr(name) : null;
+    if (value !== null) values.set(name, value);
+  }
+  return values;
+}
+
 /** Its value is `{at, validMs, ...fields}`. It expires if the holder's loop hangs. */
 export class PolledLease {
   private last: { text: string; atMs: number } | null = null;

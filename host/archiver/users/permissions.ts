@@ -9,17 +9,17 @@ import type { Peer } from '../../env/os/agent_socket.js';
 import { MAY_READ, MAY_WRITE, permits } from '../../fs/permission.js';
 import { nullIfErrno } from '../expected_errors.js';
 import { Row } from '../volume/row.js';
-import type { Inode, Volume } from '../volume/volume.js';
+import type { Inode, Link, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
-export const MAY_SEARCH = 1;
+const MAY_SEARCH = 1;
 const ACL = 'system.posix_acl_access';
 
 /** The row of a batch call, or an inode that is still to be read. */
 export type Subject = Row | Inode;
 
 /** Tests for the `MAY_` bits of one inode. A malformed ACL grants nothing. */
-export async function rightsTo(peer: Peer, inode: Subject): Promise<(want: number) => boolean> {
+async function rightsTo(peer: Peer, inode: Subject): Promise<(want: number) => boolean> {
   // EOPNOTSUPP: the mount has the option noacl.
   const stored = inode instanceof Row ? inode.xattr(ACL)
     : await inode.getXattr(ACL).catch(nullIfErrno('EOPNOTSUPP'));
@@ -28,11 +28,17 @@ export async function rightsTo(peer: Peer, inode: Subject): Promise<(want: numbe
     permits(inode.posix, acl, { ...peer, groups: () => peer.groups }, want);
 }
 
-export class LivePermissions {
-  /** The parent of each directory that the user may search, else null. */
-  private readonly parents = new Map<bigint, Promise<bigint | null>>();
+interface Directory {
+  uid: number;
+  mayRead: boolean;
+  /** Its entry in its parent. */
+  link: Link | undefined;
+}
 
-  constructor(private readonly volume: Volume, private readonly peer: Peer) {}
+export class LivePermissions {
+  private readonly directories = new Map<bigint, Promise<Directory | null>>();
+
+  constructor(private readonly volume: Volume, readonly peer: Peer) {}
 
   /** The directories come first, because reading the ACL can break a lease. */
   async mayRead(file: Subject): Promise<boolean> {
@@ -52,19 +58,27 @@ export class LivePermissions {
     // A set visits the members that are added during the loop. Renames can make a cycle of them.
     const inos = new Set([dirIno]);
     for (const ino of inos) {
-      const pending = this.parents.get(ino) ?? this.parentIfSearchable(ino);
-      this.parents.set(ino, pending);
-      const parent = await pending;
-      if (parent === null) break;
+      const dir = await this.searchable(ino);
+      if (dir === null) break;
       if (ino === ROOT_INO) return true;
-      inos.add(parent);
+      if (dir.link !== undefined) inos.add(dir.link.dirIno);
     }
     return false;
   }
 
-  private async parentIfSearchable(ino: bigint): Promise<bigint | null> {
+  /** @returns null unless the user may search the directory */
+  searchable(ino: bigint): Promise<Directory | null> {
+    const dir = this.directories.get(ino) ?? this.read(ino);
+    this.directories.set(ino, dir);
+    return dir;
+  }
+
+  private async read(ino: bigint): Promise<Directory | null> {
     await using dir = await this.volume.open(ino);
-    if (dir === null || !(await rightsTo(this.peer, dir))(MAY_SEARCH)) return null;
-    return ino === ROOT_INO ? ino : (await this.volume.links(ino))[0]?.dirIno ?? null;
+    const may = dir && await rightsTo(this.peer, dir);
+    if (dir === null || may?.(MAY_SEARCH) !== true) return null;
+
+    const [link] = ino === ROOT_INO ? [] : await this.volume.links(ino);
+    return { uid: dir.posix.uid, mayRead: may(MAY_READ), link };
   }
 }
