@@ -271,13 +271,14 @@ void t.test('the audit spills its listing, and restores the ledgers of history',
   s.mount.unlink(ledgerPath(id));
   s.near.objects.delete(s.containers()[1] as string);
   await s.near.put('c/77.ab.tar', [bytesOf('foreign')]);
-  const { lost, unknown } = await s.with(audit);
+  const { lost, findings: { unknown } } = await s.with(audit);
   t.strictSame([lost, unknown, s.files.made > made, s.files.open], [1, { near: 1 }, true, 0]);
   t.ok(s.mount.find(ledgerPath(id)));
   t.equal(await readings(s, audit), 0, 'a foreign object is searched for once');
   s.near.objects.delete('c/77.ab.tar');
   s.mount.unlink(ledgerPath(id));
-  t.strictSame((await s.with(audit)).unknown, { near: 0 }, 'the same number of other objects');
+  t.strictSame((await s.with(audit)).findings.unknown, { near: 0 },
+    'the same number of other objects');
 });
 
 const statusOf = (s: Scene, options: StatusOptions): Promise<ArchiveStatus> =>

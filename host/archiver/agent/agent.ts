@@ -44,7 +44,7 @@ export interface AgentOptions {
 
 /** Another agent is the keeper, and reports this task and its pass. */
 function forgetTask(stats: Stats, name: TaskName): void {
-  stats.tasks.forget(name);
+  stats.tasks.delete(name);
   const pass = PASS_NAMES.find((each) => each === name);
   if (pass !== undefined) stats.passes.delete(pass);
 }
@@ -129,8 +129,8 @@ async function runLoops(w: Workers, { onStart }: AgentOptions): Promise<void> {
     return ready !== null && isDivided ? ready.then(() => loop(w, name)) : loop(w, name);
   });
   const ended = Promise.allSettled(loops).then(() => Promise.all(
-    [w.waiters.drain(), w.helping.drain(), w.copy.queue.drain(), w.copy.overdue.queue.drain(),
-      w.calls.drain(), w.filling]));
+    [w.waiters.drain(), ...w.helping.running, w.copy.queue.drain(), w.copy.overdue.queue.drain(),
+      ...w.calls.running, w.filling]));
   await Promise.race(loops);
   // A call can be blocked on an offline file, until the next context or agent stages it.
   await withTimeout(ctx.clock, POLLS.stop * ctx.tuning.pollMs, ended);

@@ -24,7 +24,7 @@ export type Handler = (request: Fields, withdrawn: Stop) => Promise<object>;
 export class CallServer {
   /** By ID, until the call is removed. */
   private readonly started = new Map<string, Stop>();
-  private readonly running = new Set<Promise<void>>();
+  readonly running = new Set<Promise<void>>();
   private readonly leases: Leases<Lease>;
 
   constructor(private readonly ctx: Context, private readonly agentId: string,
@@ -65,11 +65,6 @@ export class CallServer {
         this.run(id, withdrawn).then(() => { this.running.delete(work); });
       this.running.add(work);
     }
-  }
-
-  /** Waits for the calls that were started. */
-  async drain(): Promise<void> {
-    await Promise.all(this.running);
   }
 
   /** Also removes the leases that have expired. */

@@ -27,7 +27,7 @@ export class Helping {
   private known = new Map<string, ForeignJob | null>();
   /** By name, with the last time at which no transfer was stalled. */
   private readonly claims = new Map<string, { targets: PooledTarget[]; movingMs: number }>();
-  private readonly running = new Set<Promise<void>>();
+  readonly running = new Set<Promise<void>>();
   private loggedMs = -Infinity;
 
   constructor(private readonly ctx: Context, private readonly roster: Roster,
@@ -50,11 +50,6 @@ export class Helping {
       this.known.set(name, job);
       if (job?.queue.hasFreeSlot === true) await this.claim(entry, job);
     }
-  }
-
-  /** Waits for the jobs that were started. */
-  async drain(): Promise<void> {
-    await Promise.all(this.running);
   }
 
   private dropStalled(): void {

@@ -78,7 +78,8 @@ export async function reportQueue(ctx: Context, agent: QueueSources | null,
   const active = new Set(transfers.flatMap(({ items }) => items.map(({ ino }) => ino)));
   const queue = requested.size === 0 ? [] : agent?.requests.describe() ?? [];
   const [positions, started] = [new Map<number, number>(), new Set<number>()];
-  for (const [ino, { result, user = 0 }] of queue) {
+  for (const [ino, { result, facts }] of queue) {
+    const user = facts?.uid ?? 0;
     // A user's requests before the first one in transfer are served, or wait for something else.
     const isFirst = active.has(ino) && !started.has(user);
     if (isFirst) started.add(user);

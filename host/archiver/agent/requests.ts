@@ -61,9 +61,8 @@ interface Entry {
   dueMs: number;
   /** Of the last attempt. */
   result?: StageResult;
-  /** Both are not known yet for a request that a search has found. */
-  user?: number;
-  facts?: Facts;
+  /** Not known yet for a request that a search has found. */
+  facts?: Facts | undefined;
 }
 
 type Facts = Omit<Requested, 'state'>;
@@ -95,7 +94,7 @@ export class Requests {
   private cancelled = 'null';
   private isShortOfRoom = false;
   readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
-  private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
+  private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.facts?.uid ?? 0;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService,
     pressure: Pressure) {
@@ -111,7 +110,7 @@ export class Requests {
   }
 
   /** For `archive queue`, oldest first. */
-  describe(): ReadonlyMap<bigint, Pick<Entry, 'result' | 'user'>> {
+  describe(): ReadonlyMap<bigint, Pick<Entry, 'result' | 'facts'>> {
     return this.queue;
   }
 
@@ -303,7 +302,6 @@ export class Requests {
       }
       entry.facts = facts ?? entry.facts ??
         { ino, uid: 0, sinceMs: ctx.now(), isPinned: false, offlineBytes: 0, totalBytes: 0 };
-      entry.user = entry.facts.uid;
     }
 
     await forEachLimit(obsolete, ctx.tuning.fileParallel, async (ino) => {
@@ -386,14 +384,13 @@ export class Requests {
 
   private enqueue(ino: bigint, facts?: Facts): void {
     const entry = this.queue.get(ino);
-    const known = facts && { facts, user: facts.uid };
     const batches = QUEUE_BATCHES_MAX + ((facts?.uid ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
     if (entry !== undefined) {
-      Object.assign(entry, known);
+      entry.facts = facts ?? entry.facts;
     } else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) {
       this.leftOut++;
     } else {
-      this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, ...known });
+      this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, facts });
       if (facts !== undefined) this.unconfirmed.add(ino);
     }
   }

@@ -23,7 +23,7 @@ import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { verifyCopy } from '../store/verify.js';
 import { DAY_MS, POLLS } from '../tuning.js';
-import { verifyDueTapes } from './verify_tapes.js';
+import { TapePass } from './verify_tapes.js';
 
 const periodOf = (spec?: TargetSpec): number | null =>
   (spec === undefined || spec.sequential ? null : spec.verifyMs);
@@ -75,9 +75,14 @@ async function verifyDirectory(ctx: Context, dirNr: number): Promise<number> {
 /** @returns the number of containers that could not be verified; null if no pass is due */
 export async function verifyDueCopies(ctx: Context, shares: readonly number[], agent = ''):
 Promise<number | null> {
-  const inShares = await verifyShares(ctx, shares);
-  const onTape = await verifyDueTapes(ctx, agent, shares.length > 0);
-  return onTape === null ? inShares : onTape + (inShares ?? 0);
+  let sum = await verifyShares(ctx, shares);
+  for (const target of ctx.targets.all) {
+    const { sequential, verifyMs } = target.spec;
+    if (sequential !== true || verifyMs === null) continue;
+    const failures = await new TapePass(ctx, target, verifyMs, agent).runIfDue(shares.length > 0);
+    if (failures !== null) sum = (sum ?? 0) + failures;
+  }
+  return sum;
 }
 
 async function verifyShares(ctx: Context, shares: readonly number[]): Promise<number | null> {

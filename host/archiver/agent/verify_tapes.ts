@@ -28,7 +28,7 @@ import { DAY_MS } from '../tuning.js';
 /** A copy that was verified within this part of the interval is not read with its cartridge. */
 const RECENT_SHARE = 1 / 4;
 
-class TapePass {
+export class TapePass {
   private failures = 0;
   private done = 0;
   private total = 0;
@@ -42,6 +42,7 @@ class TapePass {
     this.startMs = ctx.now();
   }
 
+  /** @returns the number of containers that could not be verified; null if it is not due here */
   async runIfDue(hasShares: boolean): Promise<number | null> {
     const { ctx, ctx: { state, tuning }, startMs, verifyMs } = this;
     const intervalMs = Math.min(DAY_MS, verifyMs / 4);
@@ -142,17 +143,4 @@ class TapePass {
       return null;
     });
   }
-}
-
-/** @returns the number of containers that could not be verified; null if no pass is due here */
-export async function verifyDueTapes(ctx: Context, agent: string, hasShares: boolean):
-Promise<number | null> {
-  let sum: number | null = null;
-  for (const target of ctx.targets.all) {
-    const { sequential, verifyMs } = target.spec;
-    if (sequential !== true || verifyMs === null) continue;
-    const failures = await new TapePass(ctx, target, verifyMs, agent).runIfDue(hasShares);
-    if (failures !== null) sum = (sum ?? 0) + failures;
-  }
-  return sum;
 }

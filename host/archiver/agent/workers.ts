@@ -102,7 +102,7 @@ export class Workers {
   get activity(): Activity {
     return {
       stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
-      wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
+      wantedBytes: this.stager.room.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
       backlogs: this.requests.backlogs?.slice(0, BACKLOGS_MAX) ?? [],
       hasQueue: this.waiters.count + this.requests.pending + this.pressure.waitedFor.size > 0,
     };

@@ -13,6 +13,7 @@ import { countOf, listOf, textOf, u64Of } from '../../observe/archive/stored.js'
 import { forEachLimit } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
+import type { PooledTarget } from '../pool/target_pool.js';
 import { recordName } from '../state/record.js';
 import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -21,7 +22,7 @@ import { rowPages } from '../volume/row_pages.js';
 import type { Candidate, Queued } from './candidate.js';
 import { byPath, isPacked } from './candidate.js';
 import type { Part } from './copy.js';
-import { Copier, isSequential } from './copy.js';
+import { Copier } from './copy.js';
 import type { ForeignJob, Job, Peers } from './job_queue.js';
 import { JobQueue } from './job_queue.js';
 import { inspectAll, planAll } from './plan_copy.js';
@@ -66,34 +67,37 @@ function decodeInos(value: unknown): bigint[] {
 /** For one set of targets, and either small or large files. */
 export class CopyJobs {
   readonly queue: JobQueue;
+  readonly pooled: readonly PooledTarget[];
+  readonly isSequential: boolean;
   private readonly copier: Copier;
   private readonly containers: Semaphore;
 
   constructor(private readonly ctx: Context, private readonly peers: Peers | undefined,
     private readonly targets: readonly string[], private readonly isSmall: boolean) {
+    this.pooled = targets.map((name) => ctx.targets.get(name));
+    this.isSequential = this.pooled.some(({ spec }) => spec.sequential);
     const { uploads } = this;
     this.containers = new Semaphore(uploads);
     this.copier = new Copier(ctx, this.containers);
     // Two hosts that take turns at one tape drive are far slower than one.
-    this.queue = new JobQueue(ctx, peers, isSequential(ctx, targets)
+    this.queue = new JobQueue(ctx, peers, this.isSequential
       ? { targets, width: Math.max(uploads, BATCH_CONTAINERS), isExclusive: true }
       : { targets, width: uploads });
   }
 
   private get uploads(): number {
     // A transfer slot stays free for readers and for files of the other size.
-    const spare = this.targets.map((name) => this.ctx.targets.get(name)).map((target) =>
+    const spare = this.pooled.map((target) =>
       (target.announced.queue > 0 ? target.feeds + OVERLAPPING_UPLOADS : target.spec.parallel - 1));
     return Math.max(this.isSmall ? 2 : 1, Math.min(...spare));
   }
 
   /** Adapts the limits to what the programs of sequential targets announce. */
   async resize(): Promise<void> {
-    const targets = this.targets.map((name) => this.ctx.targets.get(name));
-    await Promise.all(targets.map((target) => target.features()));
+    await Promise.all(this.pooled.map((target) => target.features()));
     this.containers.resize(this.uploads);
     this.queue.resize(
-      Math.max(this.uploads, BATCH_CONTAINERS, ...targets.map(({ runs }) => runs.window)));
+      Math.max(this.uploads, BATCH_CONTAINERS, ...this.pooled.map(({ runs }) => runs.window)));
   }
 
   /** How many containers keep all agents busy. */
@@ -124,7 +128,7 @@ export class CopyJobs {
     const upload: Upload = { file, isAbandoned: false, isRefused: false };
     await this.copier.copySegmented(file, async (parts, note) => {
       await forEachLimit(parts, Math.max(TURN_SEGMENTS, this.window), async (part) => {
-        if (isSequential(this.ctx, this.targets)) await this.resize();
+        if (this.isSequential) await this.resize();
         if (!this.isWanted(upload)) return;
 
         const wasAccepted = await this.queue.run(this.segmentJob(upload, part, note), lane);
@@ -170,7 +174,7 @@ export class CopyJobs {
   foreignJob(offer: Fields, isLocked: (ino: bigint) => boolean): ForeignJob {
     const { ctx } = this;
     return { queue: this.queue, task: async (freeSlot) => {
-      if (isSequential(ctx, this.targets)) await this.resize();
+      if (this.isSequential) await this.resize();
       if (offer['kind'] === 'segment') return await this.helpWithSegment(offer, freeSlot);
       const inos = decodeInos(offer['inos']).filter((ino) => !isLocked(ino));
       const files = (await this.plan(inos, offer)).filter((c) => isPacked(c, ctx.tuning));

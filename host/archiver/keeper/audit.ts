@@ -57,13 +57,9 @@ export class Audit {
       digests: {}, keys: [], found: { partial: false, stranded: false } };
   }
 
-  get unknown(): Record<string, number> {
-    return this.progress.unknown;
-  }
-
   /** The result of `compare`. An audit that resumes after that step sets it instead. */
   get findings(): Pick<Progress, 'unknown' | 'found'> {
-    return { unknown: this.unknown, found: this.progress.found };
+    return { unknown: this.progress.unknown, found: this.progress.found };
   }
 
   set findings(findings: Pick<Progress, 'unknown' | 'found'>) {
@@ -188,7 +184,7 @@ export class Audit {
   }
 
   private giveUp(target: string): Promise<void> {
-    Reflect.deleteProperty(this.unknown, target);
+    Reflect.deleteProperty(this.progress.unknown, target);
     return this.inventory.drop(target);
   }
 

@@ -155,23 +155,18 @@ export class OnlineSource {
 
   /** @returns null for a large member, and after an error, which `openAndRead` then reports */
   private async readSmall(read: Read<Entry>): Promise<Uint8Array | null> {
-    const { ino, segment, segment: { offset, length } } = read.item;
+    const { offset, length } = read.item.segment;
     if (length > BATCH_DATA_BYTES_MAX) return null;
 
     const data = read.rowOrNull?.data?.subarray(offset, offset + length);
     this.ctx.stats.readBytes += data?.length ?? 0;
-    return data ?? await withOpen(this.ctx.volume, ino, (file) => collect(this.read(file, segment)))
-      .catch(() => null);
+    return data ?? await collect(this.openAndRead(read.item)).catch(() => null);
   }
 
   private async *openAndRead({ ino, segment }: Entry): AsyncGenerator<Uint8Array> {
     await using file = await this.ctx.volume.open(ino);
-    if (file !== null) yield* this.read(file, segment);
-  }
-
-  private async *read(file: Inode, segment: Segment): AsyncGenerator<Uint8Array> {
     // The upload may have queued for long, and a read of released data would stage it.
-    if (!await isOnline(file, segment)) return;
+    if (file === null || !await isOnline(file, segment)) return;
     for await (const chunk of readRange(this.ctx, file, segment.offset, segment.length)) {
       this.ctx.stats.readBytes += chunk.length;
       yield chunk;

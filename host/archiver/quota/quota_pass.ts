@@ -66,7 +66,7 @@ export class QuotaPass {
     await this.retryDeferred();
     const batch: Position[] = [];
     for await (const at of cursor.ahead(committedSeq)) if (batch.push(at) === BATCH_INODES) break;
-    await this.visitAll(batch.filter((at) => this.recent.get(at.ino) !== at.seq));
+    await this.visitAll(batch.flatMap(({ ino, seq }) => (this.recent.get(ino) === seq ? [] : ino)));
     if (deferred.size > 0) cursor.hold();
     else cursor.release();
     const isFull = batch.length === BATCH_INODES;
@@ -88,7 +88,7 @@ export class QuotaPass {
         visited.get(at.ino) === at.seq) continue;
       if (visited.size >= RECENT_MAX || batch.push(at) === BATCH_INODES) break;
     }
-    await this.visitAll(batch);
+    await this.visitAll(batch.map(({ ino }) => ino));
     for (const { ino, seq } of batch) visited.set(ino, seq);
     this.recent = visited;
     return batch.length === BATCH_INODES;
@@ -104,8 +104,7 @@ export class QuotaPass {
         if (seqs.has(ino)) seqs.set(ino, seq);
       }
     }
-    await this.visitAll([...seqs].filter(([ino, seq]) => before.get(ino) !== seq)
-      .map(([ino]) => ({ ino })));
+    await this.visitAll([...seqs.keys()].filter((ino) => before.get(ino) !== seqs.get(ino)));
     [this.unlinked, this.unlinkedSeq] = [seqs, committedSeq];
   }
 
@@ -113,8 +112,7 @@ export class QuotaPass {
   private async retryDeferred(): Promise<void> {
     const { ctx, deferred } = this;
     const nowMs = ctx.clock.monotonicMs();
-    await this.visitAll([...deferred].filter(([, d]) => d.dueMs <= nowMs)
-      .map(([ino]) => ({ ino })));
+    await this.visitAll([...deferred].flatMap(([ino, { dueMs }]) => (dueMs <= nowMs ? ino : [])));
     const [oldest] = deferred;
     if (oldest === undefined || nowMs - oldest[1].sinceMs < MINUTE_MS) {
       ctx.stats.errors.delete(FAILING);
@@ -128,8 +126,8 @@ export class QuotaPass {
     }
   }
 
-  private async visitAll(inodes: readonly { ino: bigint }[]): Promise<void> {
-    const left = await this.visitInBatch(inodes.map(({ ino }) => ino));
+  private async visitAll(inos: readonly bigint[]): Promise<void> {
+    const left = await this.visitInBatch(inos);
     await forEachLimit(left, this.ctx.tuning.fileParallel, (ino) => this.visit(ino));
   }
 

@@ -48,7 +48,7 @@ export class Gatherer implements AsyncDisposable {
   private readonly verified = new Set<string>();
 
   private constructor(private readonly ctx: Context, private readonly shared: SweepFacts,
-    private readonly full: FullTargets, private readonly isDryRun: boolean,
+    readonly full: FullTargets, private readonly isDryRun: boolean,
     private readonly tenure: Tenure) {}
 
   /** @param isDryRun reads no container, and does not mark the bad ones that it finds */
@@ -90,11 +90,6 @@ export class Gatherer implements AsyncDisposable {
     await this[Symbol.asyncDispose]();
     this.needs = await catalogueNeeds(this.ctx, ids);
     return this.needs !== null;
-  }
-
-  /** After a failure, nothing is deleted from them early. */
-  readFullTargets(ids: U64Set): Promise<void> {
-    return this.full.readCatalogues(ids);
   }
 
   /** Whether a question has to wait for `readCatalogue`. */

@@ -55,6 +55,7 @@ export class FullTargets implements AsyncDisposable {
     return new FullTargets(ctx, names.map((target) => target.name));
   }
 
+  /** After a failure, nothing is deleted from them early. */
   async readCatalogues(ids: U64Set): Promise<void> {
     await this[Symbol.asyncDispose]();
     for (const [i, name] of this.names.entries()) {

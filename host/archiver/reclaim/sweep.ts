@@ -98,13 +98,14 @@ class Sweep {
     private readonly postponed: Rows<[dirNr: number, id: bigint], Postponed>,
     private readonly o: SweepOptions) {}
 
-  async firstRound(): Promise<void> {
+  async run(): Promise<void> {
     for await (const batch of inBatches(this.unsettled(), BATCH_LEDGERS)) {
       await this.visitAll(batch);
     }
+    await this.secondRound();
   }
 
-  async secondRound(): Promise<void> {
+  private async secondRound(): Promise<void> {
     const { ctx, ctx: { clock }, asking, gatherer } = this;
     let untilMs: number | null = null;
     for await (const { batch, mayDelete } of this.postponedBatches()) {
@@ -114,7 +115,7 @@ class Sweep {
         const hasAnswer = await this.guarded('sweep', () => gatherer.readCatalogue(asking));
         if (hasAnswer === false) ctx.log.warn(NO_BASE);
         if (hasAnswer !== true) return;
-        await this.guarded('sweep', () => gatherer.readFullTargets(asking));
+        await this.guarded('sweep', () => gatherer.full.readCatalogues(asking));
         untilMs = clock.monotonicMs() + validityMs(ctx, clock.monotonicMs() - startMs);
       }
       await this.visitAll(batch);
@@ -329,11 +330,6 @@ export async function sweep(ctx: Context, options: SweepOptions = {}): Promise<n
   await using gatherer = await Gatherer.start(ctx, options.isDryRun === true);
   await using postponed = new Rows<[number, bigint], Postponed>(ctx.spill);
   const pass = new Sweep(ctx, gatherer, postponed, options);
-  try {
-    await pass.firstRound();
-    await pass.secondRound();
-  } finally {
-    endPass(ctx, 'sweep');
-  }
+  await pass.run().finally(() => { endPass(ctx, 'sweep'); });
   return pass.failures;
 }

@@ -49,16 +49,6 @@ export async function probeNewTarget(target: Target, nowMs: number, random: Rand
   }
 }
 
-async function isAllowed(operation: () => Promise<unknown>): Promise<boolean> {
-  try {
-    await operation();
-    return true;
-  } catch (e) {
-    if (failureOf(e) !== 'refused') throw e;
-    return false;
-  }
-}
-
 /**
  * As `probeNewTarget`, and also with the requests for large objects and for cleaning up.
  * @returns the clean-up operations that the target refuses
@@ -78,7 +68,12 @@ Promise<string[]> {
   };
   const refused: string[] = [];
   for (const [name, operation] of Object.entries(cleanUp)) {
-    if (!await isAllowed(operation)) refused.push(name);
+    try {
+      await operation();
+    } catch (e) {
+      if (failureOf(e) !== 'refused') throw e;
+      refused.push(name);
+    }
   }
   return refused;
 }

@@ -7,6 +7,7 @@
  *   - the waiters of one container share one read, which ends early only if all have abandoned it
  */
 import { inBatches } from '../../util/async.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { referenceName } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -31,7 +32,7 @@ interface Recall {
 export class ContainerRecalls {
   private readonly running = new Map<bigint, Recall>();
   /** When a recall last left members offline. Planning them for each waiter would be quadratic. */
-  private readonly incompleteMs = new Map<bigint, number>();
+  private readonly incompleteMs = new BoundedCache<bigint, number>(REMEMBERED_MAX);
   private planned = 0;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService) {}
@@ -68,7 +69,8 @@ export class ContainerRecalls {
     const others: Need[] = [];
     try {
       const { queue } = await ctx.targets.get(target).features();
-      if (!await stager.hasSpareRoom(own.offlineBytes)) return new Map();
+      const refusal = await stager.room.check(own.ino, own.offlineBytes, { purpose: 'container' });
+      if (refusal !== null) return new Map();
       for await (const inos of inBatches(ctx.volume.search(referenceName(container)), batchFiles)) {
         if (this.planned >= PLANNED_BATCHES_MAX * batchFiles) break;
         this.planned += inos.length;
@@ -87,7 +89,6 @@ export class ContainerRecalls {
         .flatMap((some) => [...some]);
       const isCancelled = options.isWanted?.(own.ino) === false;
       if (!isCancelled && results.some(([, { outcome }]) => outcome !== 'done')) {
-        if (this.incompleteMs.size >= REMEMBERED_MAX) this.incompleteMs.clear();
         this.incompleteMs.set(container, ctx.clock.monotonicMs());
       }
       return new Map(results.map(([need, result]) => [keyOf(need), result]));
