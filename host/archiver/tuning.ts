@@ -66,6 +66,12 @@ export const DEFAULT_TUNING = {
 };
 export type Tuning = typeof DEFAULT_TUNING;
 
+/** The time to store for a pass. After a failure, the next is due like the retry of a file. */
+export function storedStartMs({ retryMs }: Tuning, startMs: number, intervalMs: number,
+  hasFailed: boolean): number {
+  return hasFailed ? startMs - Math.max(0, intervalMs - retryMs) : startMs;
+}
+
 /** Intervals of the agent, in units of `pollMs`. */
 export const POLLS = {
   /** Between two catalogue parts that releases ask for. */

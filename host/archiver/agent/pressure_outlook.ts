@@ -8,7 +8,7 @@ import { whyUnreleasable } from '../reclaim/unreleasable.js';
 import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
 import { REPAIR } from '../state/ledger.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
-import { isFatal } from '../stop.js';
+import { unlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
 import { rowOf } from '../volume/row.js';
@@ -68,7 +68,8 @@ export class ReleasableSpace {
           if (isBefore(at, (await this.readCursors()).first)) return 'enough';
         }
 
-        const bytes = await this.releasableBytes(at.ino, cursors);
+        // The copy cursor reports a file that fails.
+        const bytes = await this.releasableBytes(at.ino, cursors).catch(unlessFatal(0));
         if (bytes === 0) continue;
         if (await volume.openFor?.(at.ino) === 'writing') {
           openBytes += bytes;
@@ -99,36 +100,30 @@ export class ReleasableSpace {
     const { ctx } = this;
     if (this.demand.waitedFor.has(ino) || ctx.state.isOwnInode(ino)) return 0;
 
-    try {
-      await using file = await ctx.volume.open(ino);
-      if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
-      const row = await rowOf(ctx.volume, file, { extents: hidesReleasable });
-      const { stat } = row;
-      const bytes = stat.onlineBlocks * BLOCK_BYTES + releasableUnwrittenIn(row);
-      if (bytes === 0) return 0;
+    await using file = await ctx.volume.open(ino);
+    if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
+    const row = await rowOf(ctx.volume, file, { extents: hidesReleasable });
+    const { stat } = row;
+    const bytes = stat.onlineBlocks * BLOCK_BYTES + releasableUnwrittenIn(row);
+    if (bytes === 0) return 0;
 
-      const view = await inspect(ctx, file, stat);
-      if (view === null || stat.size === 0) return 0;
-      if (whyUnreleasable(row, view, ctx.now()) !== null) return 0;
+    const view = await inspect(ctx, file, stat);
+    if (view === null || stat.size === 0) return 0;
+    if (whyUnreleasable(row, view, ctx.now()) !== null) return 0;
 
-      const isCopied = view.record?.version === stat.dataVersion;
-      const nextStep = isCopied ? 'release' : 'copy';
-      const { failure } = view;
-      if (failure?.step === nextStep && failure.version === String(stat.dataVersion)) return 0;
-      if (!isCopied && stat.offlineBlocks > 0) return 0;
+    const isCopied = view.record?.version === stat.dataVersion;
+    const nextStep = isCopied ? 'release' : 'copy';
+    const { failure } = view;
+    if (failure?.step === nextStep && failure.version === String(stat.dataVersion)) return 0;
+    if (!isCopied && stat.offlineBlocks > 0) return 0;
 
-      // A record that is newer than `stat` has moved the file, in a transaction that no walk sees.
-      const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
-      const cursor = cursors[nextStep][shareOf(ino)] ?? START;
-      if (!isBefore(cursor, { seq, ino })) return 0;
+    // A record that is newer than `stat` has moved the file, in a transaction that no walk sees.
+    const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
+    const cursor = cursors[nextStep][shareOf(ino)] ?? START;
+    if (!isBefore(cursor, { seq, ino })) return 0;
 
-      const isHot = this.noteCounted(ino, stat.dataSeq, stat.onlineBlocks);
-      return isHot && !isCopied ? 0 : bytes;
-    } catch (e) {
-      // The copy cursor reports such a file.
-      if (isFatal(e)) throw e;
-      return 0;
-    }
+    const isHot = this.noteCounted(ino, stat.dataSeq, stat.onlineBlocks);
+    return isHot && !isCopied ? 0 : bytes;
   }
 
   /** @returns whether the file is rewritten in place, so that it is never idle enough to copy */

@@ -14,7 +14,7 @@ import type { Cursor } from '../state/cursor.js';
 import { earliest, endOf, readCursor } from '../state/cursor.js';
 import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
-import { isFatal } from '../stop.js';
+import { unlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
 import type { Row } from '../volume/row.js';
@@ -60,7 +60,8 @@ export class GapSearch {
         ctx.stop.check();
         const last = run[size - 1];
         if (last === undefined || isBefore(copied, last)) break;
-        if (await this.hasCandidate(run)) gaps.end = last;
+        // A file that cannot be examined counts as a candidate.
+        if (await this.hasCandidate(run).catch(unlessFatal(true))) gaps.end = last;
         else gaps.add(last, size);
         if (++runs === RUNS_PER_BATCH) break;
       }
@@ -72,17 +73,11 @@ export class GapSearch {
     return false;
   }
 
-  /** A file that cannot be examined counts as one. */
   private async hasCandidate(run: readonly Position[]): Promise<boolean> {
-    try {
-      for await (const page of rowPages(this.ctx, run, CANDIDATE_PARTS)) {
-        if (page.some(({ item, row }) => candidateBytes(row, item) > 0)) return true;
-      }
-      return false;
-    } catch (e) {
-      if (isFatal(e)) throw e;
-      return true;
+    for await (const page of rowPages(this.ctx, run, CANDIDATE_PARTS)) {
+      if (page.some(({ item, row }) => candidateBytes(row, item) > 0)) return true;
     }
+    return false;
   }
 }
 

@@ -22,7 +22,7 @@ import { warnUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { verifyCopy } from '../store/verify.js';
-import { DAY_MS, POLLS } from '../tuning.js';
+import { DAY_MS, POLLS, storedStartMs } from '../tuning.js';
 import { TapePass } from './verify_tapes.js';
 
 const periodOf = (spec?: TargetSpec): number | null =>
@@ -108,9 +108,7 @@ async function verifyShares(ctx: Context, shares: readonly number[]): Promise<nu
         failures += await verifyDirectory(ctx, dirNr);
         reportPass(ctx, 'verify', ++done, dirs.length, periodMs);
       }
-      // After a failure, the next pass comes as early as the retry of a file.
-      const earlyMs = failures > earlier ? Math.max(0, intervalMs - ctx.tuning.retryMs) : 0;
-      times.set(share, startMs - earlyMs);
+      times.set(share, storedStartMs(ctx.tuning, startMs, intervalMs, failures > earlier));
       if (times.size < due.length &&
         ctx.clock.monotonicMs() - savedMs < POLLS.checkpoint * ctx.tuning.pollMs) continue;
       await ctx.state.set(STATE.verified, { policy: ctx.policyId, intervals: intervalsOf(ctx),

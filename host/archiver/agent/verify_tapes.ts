@@ -23,7 +23,7 @@ import { walkLedgers } from '../store/ledger_walk.js';
 import type { Medium } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { verifierOn } from '../store/verify.js';
-import { DAY_MS } from '../tuning.js';
+import { DAY_MS, storedStartMs } from '../tuning.js';
 
 /** A copy that was verified within this part of the interval is not read with its cartridge. */
 const RECENT_SHARE = 1 / 4;
@@ -63,9 +63,8 @@ export class TapePass {
         await order.forEachMedium((medium) => this.verify(medium, medium.name === from),
           { isBackground: true, from: from ?? '' });
       }
-      // After a failure, the next pass comes as early as the retry of a file.
-      const earlyMs = this.failures > 0 ? Math.max(0, intervalMs - tuning.retryMs) : 0;
-      if (!this.isUnfinished) await state.set(this.key, { verifyMs, at: startMs - earlyMs });
+      const at = storedStartMs(tuning, startMs, intervalMs, this.failures > 0);
+      if (!this.isUnfinished) await state.set(this.key, { verifyMs, at });
       return this.failures;
     } finally {
       endPass(ctx, 'verify');

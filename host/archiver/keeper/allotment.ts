@@ -48,6 +48,12 @@ export async function placedMembers(ctx: Context, id: bigint): Promise<Placed> {
   return placed;
 }
 
+/** Whether a target has a copy that counts for the policy, and that holds `segment` if given. */
+export function hasGoodCopy({ copies }: Ledger, target: string, segment?: Segment): boolean {
+  return copies.some((copy) => copy.target === target && countsForPolicy(copy) &&
+    (segment === undefined || holds(copy, segment)));
+}
+
 export function allotmentOf(policy: Policy, ledger: Ledger, members: Placed, target: string):
 Allotment {
   const copies = ledger.copies.filter((copy) => copy.target === target);
@@ -64,7 +70,7 @@ Allotment {
   return {
     isWhole: mayHaveAll && !ledger.copies.some((copy) => hasPurgedMember(ledger, copy)),
     missing: distinct([...allowed, ...earlier].map(({ segment }) => segment))
-      .filter((segment) => !copies.some((copy) => countsForPolicy(copy) && holds(copy, segment))),
+      .filter((segment) => !hasGoodCopy(ledger, target, segment)),
   };
 }
 

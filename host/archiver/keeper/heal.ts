@@ -47,7 +47,7 @@ import { failureOf } from '../targets/target.js';
 import { POLLS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
 import type { Placed } from './allotment.js';
-import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
+import { allotmentOf, hasGoodCopy, placedMembers, withinGapLimit } from './allotment.js';
 import { OnlineSource } from './heal_online.js';
 import { HistoryCache, usableCopies } from './needed_versions.js';
 import { MemberBudget } from './member_budget.js';
@@ -122,10 +122,8 @@ export class Healer {
     this.history.forget(id);
     await this.window.leave(file, id);
     for (const name of ledger.more) await file.removeXattr(moreName(name));
-    const isReplaced = (copy: Copy): boolean =>
-      ledger.copies.some((other) => other.target === copy.target && countsForPolicy(other));
-    await retire(ctx, file,
-      ledger.copies.filter((copy) => !isReadable(copy) && (isUnused(ledger) || isReplaced(copy))));
+    await retire(ctx, file, ledger.copies.filter((copy) =>
+      !isReadable(copy) && (isUnused(ledger) || hasGoodCopy(ledger, copy.target))));
     if (!isUnused(ledger)) await this.offerMembers(id);
     await file.removeXattr(REPAIR);
     const isSplit = ledger.wants.length < before.wants.length ||
@@ -181,10 +179,8 @@ export class Healer {
   /** The copy pass leaves a file to a repair that is under way, which may not have seen it. */
   private async requestMissing(ledger: Ledger): Promise<void> {
     const { files } = await placedMembers(this.ctx, ledger.id);
-    const good = sourcesOf(this.ctx, ledger).filter(countsForPolicy);
     const names = new Set(files.filter((member) => member.isCurrent).flatMap((member) =>
-      member.targets.filter((name) =>
-        !good.some((copy) => copy.target === name && holds(copy, member.segment)))));
+      member.targets.filter((name) => !hasGoodCopy(ledger, name, member.segment))));
     if (names.size > 0) await requestRepair(this.ctx, ledger.id, [...names]);
   }
 
@@ -230,7 +226,7 @@ export class Healer {
     }
     // A target that is down must not keep the window closed for the others.
     const isServed = ({ name }: PooledTarget): boolean =>
-      after.copies.some((copy) => copy.target === name && countsForPolicy(copy)) &&
+      hasGoodCopy(after, name) &&
       allotmentOf(ctx.policy, after, members, name).missing.length === 0;
     if (writable.length > 0 && writable.every(isServed)) await this.window.leave(file, id);
     if (isUnused(after) || (left.length > 0 && stranded.length === 0)) return true;
@@ -257,11 +253,9 @@ export class Healer {
   }
 
   /** Whether an online file lacks a copy, and so cannot be released. */
-  private async blocksRelease({ copies }: Ledger, { files }: Placed): Promise<boolean> {
+  private async blocksRelease(ledger: Ledger, { files }: Placed): Promise<boolean> {
     for (const { ino, segment, isCurrent, targets } of files) {
-      const isOn = (name: string): boolean =>
-        copies.some((c) => c.target === name && countsForPolicy(c) && holds(c, segment));
-      if (!isCurrent || targets.every(isOn)) continue;
+      if (!isCurrent || targets.every((name) => hasGoodCopy(ledger, name, segment))) continue;
       await using file = await this.ctx.volume.open(ino);
       if (file !== null && (await file.stat()).onlineBlocks > 0) return true;
     }
@@ -293,7 +287,7 @@ export class Healer {
     for (const target of targets.filter((each) => each.isWorthTrying('write'))) {
       const { isWhole, missing } = allotmentOf(this.ctx.policy, ledger, members, target.name);
       const held = missing.filter((segment) => holds(source, segment));
-      const hasNone = !ledger.copies.some((c) => c.target === target.name && countsForPolicy(c));
+      const hasNone = !hasGoodCopy(ledger, target.name);
       // The target may have received the online members during the thaw.
       const getsAll = isWhole && (hasNone || !source.cold);
       if (getsAll && (held.length > 0 || (hasNone && missing.length === 0))) whole.push(target);
@@ -316,16 +310,15 @@ export class Healer {
   Promise<void> {
     const { ctx } = this;
     const { isWhole, missing } = allotmentOf(ctx.policy, ledger, members, name);
-    const copies = ledger.copies.filter((copy) => copy.target === name);
+    const hasCopy = hasGoodCopy(ledger, name);
     if (missing.length > 0) {
-      if (copies.some(countsForPolicy)) await setFact(ctx, file, moreName(name));
+      if (hasCopy) await setFact(ctx, file, moreName(name));
       return;
     }
-    const hasCopy = copies.some(countsForPolicy);
     if (!hasCopy && (isWhole || (!ledger.done && ledger.dead === null))) return;
     if (!hasCopy) await file.removeXattr(wantName(name));
     await file.removeXattr(moreName(name));
-    await retire(ctx, file, copies.filter((copy) => !isReadable(copy)));
+    await retire(ctx, file, ledger.copies.filter((c) => c.target === name && !isReadable(c)));
   }
 
   /** @param only the members to send; null for all that the source has */

@@ -20,12 +20,12 @@ import { counted } from '../../util/text.js';
 import { PART_PREFIX, parsePartKey } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
 import { plainKey } from '../codec/sealed_catalogue.js';
+import { hasGoodCopy } from '../keeper/allotment.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { ValueOf } from '../state/family.js';
 import { STATE } from '../state/keys.js';
 import type { ObjectId } from '../state/ledger.js';
-import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
-  from '../state/ledger.js';
+import { containerOfKey, isRetained, lockOn, readLedger } from '../state/ledger.js';
 import { unlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { DUMP_PREFIX } from '../store/dumps.js';
@@ -159,7 +159,7 @@ class LockPass {
     if (attemptMs === undefined) return true;
     // `rebuild` renews the `old` mark, and can bring back files that need the replaced object.
     return isRetained(ledger) && (copy.old === null || attemptMs < copy.old.since ||
-      !ledger.copies.some((other) => other.target === name && countsForPolicy(other)));
+      !hasGoodCopy(ledger, name));
   }
 
   /** Expiry has left them, and would return to them only after the next base. */
