@@ -16,6 +16,7 @@ import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import type { Report } from '../../host/archiver/restore/report.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
+import { JOURNAL_FILE } from '../../host/archiver/state/journal_file.js';
 import type { FileRecord } from '../../host/archiver/state/record.js';
 import { decodeRecord, parseRecordName } from '../../host/archiver/state/record.js';
 import { Stop } from '../../host/archiver/stop.js';
@@ -166,6 +167,38 @@ await t.test('every copied version comes back, and only live files are rebuilt',
   t.strictSame((await rebuilt(s)).files, { overwritten: 'the last', saved: 'new' });
   await runDays(s, 4);
   t.equal(s.containers().length, 2, "they expire after 'keep'");
+});
+
+await t.test('the last archived version stays the last if the clock is set back', async (t) => {
+  const s = await started(ONE);
+  const now = s.clock.now.bind(s.clock);
+  s.clock.now = () => ({ ...now(), sec: now().sec + 90 });
+  await copied(s, 'f', 'one');
+  s.clock.now = now;
+  await copied(s, 'f', 'two');
+
+  await s.write('tmp');
+  s.mount.rename('tmp', 'f');
+  await runDays(s, 1, failing(s, 'f', 'read', 'EIO'));
+  t.strictSame((await rebuilt(s)).files, { f: 'two' });
+});
+
+await t.test("a batch of an earlier release's agent keeps its place in the journal", async (t) => {
+  const s = await started(ONE);
+  await copied(s, 'f', 'one');
+  await copied(s, 'f', 'two');
+
+  const { xattrs } = s.mount.find(JOURNAL_FILE);
+  const [name, value] = [...xattrs].at(-1) as [string, Buffer];
+  const withoutSeq = name.replace(/\d+(?=\.1\.0$)/, (id) => `${BigInt.asUintN(64, BigInt(id))}`);
+  t.not(withoutSeq, name);
+  xattrs.delete(name);
+  xattrs.set(withoutSeq, value);
+
+  await s.write('tmp');
+  s.mount.rename('tmp', 'f');
+  await runDays(s, 1, failing(s, 'f', 'read', 'EIO'));
+  t.strictSame((await rebuilt(s)).files, { f: 'two' });
 });
 
 for (const step of [0, 1, 2]) {

@@ -84,7 +84,8 @@ export class Records {
 
   noteJournal(name: string): void {
     const id = /\.arc\.copied\.\d+\.\d+\.(\d+)\./.exec(name)?.[1];
-    if (id !== undefined) this.journalledMs.set(id, this.site.nowMs);
+    if (id === undefined) return;
+    this.journalledMs.set(String(BigInt.asUintN(64, BigInt(id))), this.site.nowMs);
   }
 
   noteSet(node: SimNode, name: string, value: Buffer): void {
