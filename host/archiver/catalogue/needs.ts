@@ -34,9 +34,10 @@ const INCONSISTENT = '\\"inconsistent\\":';
 export interface Need {
   /** The live file. */
   ino: bigint;
+  /** Those under which it needs the segment. */
   names: readonly Name[];
   segment: Segment;
-  /** The line with the record: the file's own, or that of the file which it has replaced. */
+  /** The file's own line with the record, or that of the file which it has replaced. No links. */
   line: InodeLine;
 }
 
@@ -65,7 +66,8 @@ export class Needs implements AsyncDisposable {
     private readonly containers: Ids) {}
 
   add({ ino, names }: WantedFile, segment: Segment, line: InodeLine): Promise<void> {
-    return this.table.add([segment.container], { ino: BigInt(ino), names, segment, line });
+    const need = { ino: BigInt(ino), names, segment, line: { ...line, links: [] } };
+    return this.table.add([segment.container], need);
   }
 
   /** In the order in which they were found. */
@@ -86,7 +88,7 @@ const isConsistent = (record: FileRecord): boolean => record.inconsistentMs === 
 class Witness {
   private readonly seen = new InoBitmap();
   /** The searches under a file's present and former names find most lines one after the other. */
-  private last: { ino: number; line: InodeLine; entered: Set<string> } | null = null;
+  private last: { names: readonly Name[]; line: InodeLine; entered: Set<string> } | null = null;
 
   constructor(private readonly store: PartStore, private readonly o: NeedsOptions,
     private readonly needs: Needs, private readonly wanted: WantedFiles) {}
@@ -130,8 +132,8 @@ class Witness {
 
   /** Enters the segments of a line. @returns whether a consistent record has all its copies */
   private async note(file: WantedFile, line: InodeLine): Promise<boolean> {
-    if (this.last?.line !== line || this.last.ino !== file.ino) {
-      this.last = { ino: file.ino, line, entered: new Set() };
+    if (this.last?.line !== line || this.last.names !== file.names) {
+      this.last = { names: file.names, line, entered: new Set() };
     }
     const { entered } = this.last;
     const records = recordsOf(line).filter((r) => !file.hasInconsistent || isConsistent(r));
@@ -148,14 +150,15 @@ class Witness {
   }
 
   private async searchHistory(files: readonly WantedFile[], lineage: Lineage): Promise<void> {
-    const under = (file: WantedFile, links: Name[]): WantedFile & Wanted => {
-      const path = links[0]?.path ?? null;
-      return { ...file, inode: { ino: file.ino, crtime: file.crtime, links },
+    const under = (file: WantedFile, names = file.names): WantedFile & Wanted => {
+      const path = names[0]?.path ?? null;
+      return { ...file, names, inode: { ino: file.ino, crtime: file.crtime, links: [...names] },
         path: path === null ? null : Buffer.from(path, 'latin1') };
     };
     // A match under one name, present or former, must not end the search under another present one.
-    const all = [...files.flatMap((file) => file.names.map((name) => under(file, [name]))),
-      ...files.map((file) => ({ ...under(file, [...file.names]), followsRenames: true }))];
+    const present = files.flatMap((file) =>
+      (file.names.length > 1 ? file.names.map((name) => under(file, [name])) : under(file)));
+    const all = [...present, ...files.map((file) => ({ ...under(file), followsRenames: true }))];
     const renames = new Map<Wanted, number[]>();
     const o = { ...this.o, onFormerName: (file: Wanted, { number }: { number: number }): void => {
       renames.set(file, [...renames.get(file) ?? [], number]);

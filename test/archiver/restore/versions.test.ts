@@ -4,6 +4,9 @@
 import { mkdirSync, utimesSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import t from 'tap';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
+import { needsOf } from '../../../host/archiver/catalogue/needs.js';
+import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { currentRecord } from '../../../host/archiver/catalogue/records.js';
 import { rangeIn } from '../../../host/archiver/store/fetch.js';
 import { objectName, readLedger } from '../../../host/archiver/state/ledger.js';
@@ -12,7 +15,8 @@ import { CONFLICT, referenceName } from '../../../host/archiver/state/record.js'
 import type { Contents } from '../../../host/archiver/restore/contents.js';
 import { recordXattrs } from '../../../host/archiver/restore/contents.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
-import { DIR, deleted, keyOf, line } from '../catalogue/crafted.js';
+import { SpillMap } from '../../../host/archiver/spill/spill_map.js';
+import { ARCHIVE, DIR, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
 
 t.test('a file whose last change has no copy comes back older', async (t) => {
@@ -122,6 +126,45 @@ t.test('each hard link of an uncopied file gets the last archived file with its 
   t.strictSame(findings(rebuilt), older);
   t.strictSame([...rebuilt.leaves.values()].map(({ contents }) => contents?.record.segments),
     [[f], [f], [g], [g]]);
+});
+
+const LINKS = Array.from({ length: 40 }, (_, nr): [number, string] => [1, `f${nr}`]);
+
+/** One uncopied file has taken all names of the archived ones. @returns their container */
+async function replaceByLinks(a: Archive, files: (typeof LINKS)[]): Promise<bigint> {
+  const [data] = await a.pack([a.near], 'data');
+  a.part(files.map((links, nr) => archived(3 + nr, links, data)));
+  a.part([...files.map((_, nr) => deleted(3 + nr)), file(2, LINKS, 1, 9)]);
+  return data.container;
+}
+
+t.test('a plan does not store all hard links of a replaced file for each name', async (t) => {
+  const a = new Archive(t);
+  await replaceByLinks(a, [LINKS]);
+  const map = SpillMap.prototype as { set: (key: string, value: unknown) => Promise<void> };
+  const sets = t.capture(map, 'set', map.set);
+  await a.rebuild();
+
+  const stored = sets().flatMap(({ args }) => (args[1] as { line?: InodeLine }).line ?? []);
+  t.ok(stored.length >= LINKS.length, 'each name has a choice');
+  t.ok(stored.flatMap(({ links }) => links).length <= LINKS.length);
+});
+
+t.test("the keeper's needs are linear in the hard links of an uncopied file", async (t) => {
+  for (const files of [[LINKS], LINKS.map((link) => [link])]) {
+    const a = new Archive(t);
+    const container = await replaceByLinks(a, files);
+    await using needs = await needsOf(await PartStore.list([a.near], ARCHIVE), {
+      headId: idOf(2), containers: new Set([container]), incomplete: new Set(), searchFiles: 1,
+      spill: { scratch: undefined, chars: Infinity }, exemptAmong: async () => new Set(),
+      seemsExempt: () => false, onPart: () => undefined, warn: () => undefined,
+    });
+
+    const all = await needs.of(container);
+    const paths = new Set(all.flatMap(({ names }) => names.map(({ path }) => path)));
+    t.equal(paths.size, LINKS.length, 'each name needs the container');
+    t.ok(all.flatMap(({ names, line }) => [...names, ...line.links]).length <= 3 * LINKS.length);
+  }
 });
 
 t.test('all hard links of a file get its own earlier version', async (t) => {
