@@ -269,6 +269,22 @@ void t.test('staging fails over from a bad copy that cannot be marked', async (t
   t.equal(await stage(s, 'a', volume), 'done');
 });
 
+void t.test('each corrupt file of a container is reported with its own member', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const files = Object.entries({ a: 5000, b: 5000, c: 9000, d: 9000 });
+  for (const [name, size] of files) await s.mount.write(name, bytesOf(name, size));
+  await s.once();
+  t.equal(s.containers().length, 1);
+
+  const { bytes } = s.near.objects.get(s.containers()[0] ?? '') as { bytes: Buffer };
+  const members =
+    files.map(([name]) => ({ ino: s.mount.find(name).ino, at: bytes.indexOf(bytesOf(name)) }));
+  for (const [name] of files) s.corrupt(s.near, name);
+
+  const results = await s.with((ctx) => new StageService(ctx).stageFiles(members.map((m) => m.ino)));
+  for (const { ino, at } of members) t.match(results.get(ino), { reason: RegExp(`member at ${at}$`) });
+});
+
 void t.test("the release before upstream's MOVE_BLOCKS takes only offline ranges", async (t) => {
   /** @param layout a block each: offline, online or a hole */
   const released = async (layout: string): Promise<unknown> => {
