@@ -18,10 +18,13 @@ import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { JOURNAL_FILE } from '../../host/archiver/state/journal_file.js';
 import type { FileRecord } from '../../host/archiver/state/record.js';
-import { decodeRecord, parseRecordName } from '../../host/archiver/state/record.js';
+import {
+  decodeRecord, parseRecordName, readRecords, recordFor,
+} from '../../host/archiver/state/record.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import type { Inode } from '../../host/archiver/volume/volume.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
@@ -199,6 +202,19 @@ await t.test("a batch of an earlier release's agent keeps its place in the journ
   s.mount.rename('tmp', 'f');
   await runDays(s, 1, failing(s, 'f', 'read', 'EIO'));
   t.strictSame((await rebuilt(s)).files, { f: 'two' });
+});
+
+await t.test('a file that is one hole is still copied after a rebuild', async (t) => {
+  const s = await started(ONE + ON_DEMAND);
+  await s.write('hole');
+  for (const size of [0, 5000]) await s.mount.truncate('hole', size);
+  await s.once();
+  t.strictSame(s.copied('hole'), ['hole']);
+
+  const { files, mount } = await rebuilt(s);
+  await using file = await mount.volume().open(mount.find('hole').ino) as Inode;
+  t.strictSame(files, { hole: '\0'.repeat(5000) });
+  t.strictSame(recordFor(await readRecords(file), await file.stat())?.segments, []);
 });
 
 for (const step of [0, 1, 2]) {

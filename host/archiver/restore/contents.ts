@@ -8,6 +8,7 @@
  *   - holes stay holes
  */
 import type { Hole, InodeLine } from '../catalogue/line.js';
+import { currentRecord } from '../catalogue/records.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT, encodeRecord, recordName, referenceName } from '../state/record.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
@@ -49,13 +50,23 @@ Generator<[name: string, value: Buffer]> {
   if (conflict !== null) yield [CONFLICT, conflict];
 }
 
+/** A record without segments needs no container, so the file stays copied. */
+async function fillWithHole(file: TreeFile, inode: InodeLine): Promise<void> {
+  if (inode.size === 0n) return;
+  await file.truncate(Number(inode.size));
+
+  const record = currentRecord(inode);
+  if (record?.segments.length !== 0) return;
+  const { dataVersion: version, dataSeq } = await file.stat();
+  const own = { ...record, version, dataSeq };
+  await file.setXattr(recordName(own), encodeRecord(own));
+}
+
 /** Makes an empty file a released one. */
 export async function fillOffline(file: TreeFile, inode: InodeLine, contents: Contents | null):
 Promise<void> {
-  if (contents === null) {
-    if (inode.size > 0n) await file.truncate(Number(inode.size));
-    return;
-  }
+  if (contents === null) return fillWithHole(file, inode);
+
   const dataVersion = inode.version;
   await file.setAttributes({ dataVersion, size: inode.size, offline: true });
   for (const [offset, length] of holesOf(inode, contents.record)) {
