@@ -19,7 +19,7 @@ import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js'
 import type { Context } from '../../host/archiver/store/context.js';
 import { AGENT } from '../../host/archiver/store/heartbeat.js';
 import { keyNeeds } from '../../host/archiver/store/key_needs.js';
-import { LedgerWatch } from '../../host/archiver/store/live_totals.js';
+import { LedgerWatch, missingLedgers } from '../../host/archiver/store/live_totals.js';
 import { requestRepair, setFact } from '../../host/archiver/store/objects.js';
 import type { Tuning } from '../../host/archiver/tuning.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
@@ -246,7 +246,8 @@ for (const [name, pass] of Object.entries({
 void t.test('the check for lost ledgers spills its totals, and rests when idle', async (t) => {
   const s = await archive(ONE);
   const [id] = idsOf(s) as [bigint];
-  await s.with(async ({ mender, clock }) => {
+  await s.with(async (ctx) => {
+    const { mender, clock } = ctx;
     const spilled: boolean[] = [];
     for (let hour = 0; hour < 3; hour++) {
       const { made } = s.files;
@@ -256,11 +257,11 @@ void t.test('the check for lost ledgers spills its totals, and rests when idle',
     }
     t.strictSame(spilled, [true, true, false]);
     s.mount.unlink(ledgerPath(id));
-    t.strictSame([...await mender.missingLedgers()], [id]);
+    t.strictSame([...await missingLedgers(ctx)], [id]);
     s.files.max = 0;
-    t.strictSame([...await mender.missingLedgers()], [id], 'also without scratch space');
+    t.strictSame([...await missingLedgers(ctx)], [id], 'also without scratch space');
     await mender.restoreMissingLedgers();
-    t.strictSame([...await mender.missingLedgers()], []);
+    t.strictSame([...await missingLedgers(ctx)], []);
   });
 });
 

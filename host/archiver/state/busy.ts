@@ -8,8 +8,10 @@
  * that has passed it comes to it again.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { nullIfErrno } from '../expected_errors.js';
 import { isFatal } from '../stop.js';
 import { failureOf } from '../targets/target.js';
+import { withOpen } from '../volume/row_pages.js';
 import type { Volume } from '../volume/volume.js';
 import { BUSY } from './record.js';
 
@@ -30,14 +32,9 @@ export function despiteLease<T>(call: () => Promise<T>): Promise<T> {
 }
 
 export async function markBusy(volume: Volume, ino: bigint): Promise<void> {
-  try {
-    await using file = await volume.open(ino);
-    // After a refused open, an inode uses the calls that need no open file.
-    await file?.getXattr(BUSY).catch((e: unknown) => { if (!isBusy(e)) throw e; });
-    await file?.setXattr(BUSY, Buffer.from('{}'), 'create');
-  } catch (e) {
-    if (asScoutfsError(e).errno !== 'ESTALE') throw e;
-  }
+  await withOpen(volume, ino, (file) =>
+    despiteLease(() => file.setXattr(BUSY, Buffer.from('{}'), 'create')))
+    .catch(nullIfErrno('ESTALE'));
 }
 
 /** Whether a file is still leased. */
@@ -55,8 +52,7 @@ export async function isLeased(volume: Volume, ino: bigint): Promise<boolean> {
 /** Removes the mark, unless the file has a new lease. */
 export async function unmarkBusy(volume: Volume, ino: bigint): Promise<void> {
   try {
-    await using file = await volume.open(ino);
-    await file?.removeXattr(BUSY);
+    await withOpen(volume, ino, (file) => file.removeXattr(BUSY));
   } catch (e) {
     if (!isBusy(e) && asScoutfsError(e).errno !== 'ESTALE') throw e;
   }

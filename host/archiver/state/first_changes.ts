@@ -8,8 +8,8 @@
  * by any process ends it. A lost entry only delays a copy.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
-import { isFatal } from '../stop.js';
+import { nullIfCode } from '../expected_errors.js';
+import { unlessFatal } from '../stop.js';
 import type { InodeStat, PosixStat, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { CHANGES_FILE, openJournalToWrite } from './journal_file.js';
@@ -65,10 +65,8 @@ export async function* changedGroups(volume: Volume): AsyncGenerator<bigint, voi
 
 export async function readFirstChanges(volume: Volume, group: bigint): Promise<FirstChanges> {
   await using file = await volume.openPath(CHANGES_FILE);
-  const stored = file && await getJson(file, `${PREFIX}${group}`).catch((e: unknown) => {
-    if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
-    return null;
-  });
+  const stored = file &&
+    await getJson(file, `${PREFIX}${group}`).catch(nullIfCode('ARCHIVE_MALFORMED'));
   const changes: FirstChanges = new Map();
   for (const [index, entry] of Object.entries(stored ?? {})) {
     const [sinceMs, version, interrupted, path] = Array.isArray(entry) ? entry as unknown[] : [];
@@ -95,10 +93,7 @@ export async function successorOf(volume: Volume, { path }: FirstChange): Promis
   const names = path?.split('/') ?? [];
   for (let depth = 1; depth <= names.length; depth++) {
     const prefix = Buffer.from(names.slice(0, depth).join('/'), 'latin1');
-    await using found = await volume.openPath(prefix).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      return null;
-    });
+    await using found = await volume.openPath(prefix).catch(unlessFatal(null));
     if (depth === names.length && found?.posix.type === 'file') return found.ino;
     if (found?.posix.type !== 'directory') break;
   }

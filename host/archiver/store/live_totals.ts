@@ -57,7 +57,7 @@ export class LiveTotals implements AsyncDisposable {
   }
 }
 
-/** The containers that files refer to and that have no ledger. */
+/** The containers that files refer to and that have no ledger. Linear in the containers. */
 export async function missingLedgers(ctx: Store, isWanted?: (dirNr: number) => boolean):
 Promise<U64Set> {
   const missing = new U64Set();

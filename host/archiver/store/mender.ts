@@ -10,7 +10,6 @@
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { Gate, forEachLimit, inBatches } from '../../util/async.js';
-import type { U64Set } from '../../util/u64_set.js';
 import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
 import { findEarlier, findLedgers } from '../catalogue/earlier.js';
 import { importLedger } from '../catalogue/ledger_lines.js';
@@ -225,18 +224,13 @@ export class Mender {
     const ledger = await readLedger(this.ctx.volume, id);
     if (!isLost(ledger)) return ledger;
     // Ledgers are rarely lost alone, and one search finds them all.
-    const others = this.ledgers.get(id) === undefined ? await this.missingLedgers() : [];
+    const others = this.ledgers.get(id) === undefined ? await missingLedgers(this.ctx) : [];
     const ids = new Set([id]);
     for (const other of others) if (ids.add(other).size === LEDGERS_PER_SEARCH) break;
     if ((await this.restoreLedgers(ids)).get(id) === 'unknown') {
       throw new ScoutfsError(CATALOGUE_UNREACHABLE, 'EAGAIN', { message: UNREACHABLE_TEXT });
     }
     return readLedger(this.ctx.volume, id);
-  }
-
-  /** The containers that files refer to and that have no ledger. Linear in the containers. */
-  missingLedgers(): Promise<U64Set> {
-    return missingLedgers(this.ctx);
   }
 
   private async *lostAmong(ids: Iterable<bigint> | AsyncIterable<bigint>): AsyncGenerator<bigint> {

@@ -2,6 +2,7 @@
  * A target in an S3 bucket, below an optional prefix.
  */
 import type { HttpResponse } from '../../env/http_client.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import type { S3Spec } from '../policy/policy.js';
 import { COLD_CLASSES } from '../policy/policy.js';
 import { DEFAULT_THAW } from '../policy/thaw.js';
@@ -39,10 +40,11 @@ export class S3Target implements Target {
   private readonly lifecycle: S3Lifecycle;
   private readonly uploader: S3Uploader;
   private readonly downloader: S3Downloader;
-  /** Objects whose last read was refused as cold, although HEAD states that they are warm. */
-  private readonly refused = new Set<string>();
-  /** Objects with a restore request, which a server may end without an expiry date. */
-  private readonly requested = new Set<string>();
+  /**
+   * `refused`: the last read was refused as cold, although HEAD states that the object is warm.
+   * `requested`: it has a restore request, which a server may end without an expiry date.
+   */
+  private readonly restores = new BoundedCache<string, 'refused' | 'requested'>(REMEMBERED_MAX);
 
   constructor(private readonly spec: S3Spec, env: TargetEnv) {
     this.name = spec.name;
@@ -87,7 +89,7 @@ export class S3Target implements Target {
       yield* this.downloader.get(key, range);
     } catch (e) {
       if (failureOf(e) === 'cold' && (await this.stat(key)).state === 'warm') {
-        this.move(key, this.requested, this.refused);
+        this.restores.set(key, 'refused');
       }
       throw e;
     }
@@ -135,7 +137,7 @@ export class S3Target implements Target {
       if (tier !== 'Expedited' || failureOf(e) !== 'refused') throw e;
       return request('Standard');
     });
-    this.move(key, this.refused, this.requested);
+    this.restores.set(key, 'requested');
   }
 
   async *unfinished(prefix: string): AsyncGenerator<Upload> {
@@ -182,14 +184,9 @@ export class S3Target implements Target {
   private stateOf(key: string, head: HttpResponse): ObjectStat['state'] {
     const state = stateOf(head);
     if (state === 'thawing') return state;
-    if (this.refused.has(key)) return 'cold';
-    return this.requested.has(key) && head.header('x-amz-restore') !== undefined ? 'warm' : state;
-  }
-
-  private move(key: string, from: Set<string>, to: Set<string>): void {
-    from.delete(key);
-    if (to.size >= REMEMBERED_MAX) to.clear();
-    to.add(key);
+    const restore = this.restores.get(key);
+    if (restore === 'refused') return 'cold';
+    return restore === 'requested' && head.header('x-amz-restore') !== undefined ? 'warm' : state;
   }
 
   private async head(key: string): Promise<HttpResponse> {

@@ -11,7 +11,7 @@
 import assert from 'node:assert/strict';
 import type { Fields } from '../../observe/archive/stored.js';
 import { decodeJson } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { nullIfErrno } from '../expected_errors.js';
 import type {
   Expected, Extent, Inode, InodeStat, InodeState, Link, PosixStat, Volume,
 } from './volume.js';
@@ -183,14 +183,6 @@ export async function xattrRowOf(file: Inode, wants: (name: string) => boolean):
   return new Row(file.ino, false, { posix: file.posix, stat: NO_STAT, xattrs });
 }
 
-/** @returns null if there are more than the 64 KiB of names that listxattr(2) can return */
-function visibleNames(file: Inode): Promise<string[] | null> {
-  return file.xattrNames().catch((e: unknown) => {
-    if (asScoutfsError(e).errno !== 'E2BIG') throw e;
-    return null;
-  });
-}
-
 /**
  * Fills a row with single calls.
  * @param volume only for links and paths
@@ -206,7 +198,8 @@ export async function rowOf(volume: Volume | null, file: Inode, parts: RowParts,
   const hasIoctls = posix.type === 'file' || posix.type === 'directory';
   const stat = known ?? (hasIoctls ? await file.stat() : NO_STAT);
   const state: Partial<InodeState> = {};
-  const visible = parts.visible === true ? await visibleNames(file) : [];
+  // listxattr(2) returns at most 64 KiB of names.
+  const visible = parts.visible === true ? await file.xattrNames().catch(nullIfErrno('E2BIG')) : [];
   if (parts.xattrs) state.xattrs = await readXattrs(file, parts.xattrs, visible ?? ACLS, hasIoctls);
   if (parts.target === true && posix.type === 'symlink') state.target = await file.readlink();
   if (parts.links === true && volume) state.links = await volume.links(ino);
