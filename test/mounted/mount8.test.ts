@@ -76,6 +76,15 @@ t.test('mounting again while another namespace keeps a copy', { skip }, async (t
   host.mount();
   tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n', 'mounted again, its slot included');
   tt.equal(rig.daemonPid, pid, 'by the same daemon');
+
+  host.must('umount "$1"', rig.mnt);
+  for (const image of [rig.meta, rig.data]) {
+    host.must('mv "$1" "$1.old" && cp --sparse=always "$1.old" "$1"', image);
+    tt.match(host.sh('mount -t scoutfs -o "$1" "$2" "$3"',
+      `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, rig.mnt),
+    { status: 32, err: /still serves the former/ }, 'writes would go to the replaced image');
+    host.must('mv "$1.old" "$1"', image);
+  }
 });
 
 t.test('an unmount commits while an overlay holds the volume', { skip }, async (tt) => {

@@ -8,7 +8,7 @@ import * as fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
 import { requireSupportedArch } from '../../env/arch.js';
 import type { Clock } from '../../env/clock.js';
-import { isSameDevice } from '../../env/device/writers.js';
+import { isReplacedFor, isSameDevice } from '../../env/device/writers.js';
 import { FUSE_DEVICE_PATH, mountServed } from '../../env/fuse/mount.js';
 import { CAP_SYS_ADMIN, hasOwnCapability } from '../../env/os/caps.js';
 import { makeDefaultLog } from '../../env/os/log_dir.js';
@@ -133,7 +133,7 @@ async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: s
  * Reattaches a running daemon with this quorum slot that has no mount point here. That happens when
  * a container holds a copy of the mount, or a process holds a file after a lazy unmount.
  * @returns the mount, or null when there is no such daemon
- * @throws EBUSY if that is the daemon of a recovery, which no user may reach
+ * @throws EBUSY if that is the daemon of a recovery, which no user may reach, or of replaced images
  */
 async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
   o: MountOptions): Promise<StartedMount | null> {
@@ -145,6 +145,12 @@ async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
   if (isUnrestrictedMount(kept)) {
     throw errnoError('EBUSY', `process ${kept.pid} still serves the private mount of a recovery: `
       + 'end the processes and containers that use it');
+  }
+
+  const replaced = [kept.metaDevice, kept.dataDevice].find((path) => isReplacedFor(kept.pid, path));
+  if (replaced !== undefined) {
+    throw errnoError('EBUSY', `process ${kept.pid} still serves the former ${replaced}, which has `
+      + 'been replaced: end the processes and containers that use its mount');
   }
 
   const opts = { source: kept.dataDevice, dir, subtype: 'scoutfs', readOnly: o.readOnly,

@@ -114,6 +114,17 @@ export function onlyReads(pid: number, path: string): boolean {
   }
 }
 
+/** Whether `path` leads to another device or image file than the one that a process has opened. */
+export function isReplacedFor(pid: number, path: string): boolean {
+  const device = identity(path);
+  const dir = pidPath(pid);
+  try {
+    return device !== null && !opens(dir, device, true) && !opens(dir, device, false);
+  } catch {
+    return false; // exited, or not accessible
+  }
+}
+
 /** Processes other than this one that have the device at `path` open for writing. */
 export function deviceWriters(path: string): number[] {
   const device = identity(path);
