@@ -77,6 +77,15 @@ const NO_COPY = {
   plan: 'A file whose latest contents have no copy gets its last archived version, or is absent.',
 } as const;
 
+const SEPARATE_FILES = {
+  files: /^replaced-by-hard-links\/[ab]\/uncopied$/,
+  trees: ['changed'],
+  aspects: /^(links|crtime)$/,
+  becomes: 'earlier',
+  manual: ['reference/lost-files.md',
+    'Hard links that have replaced different files come back as those separate files.'],
+} as const;
+
 const STALE_JOURNAL = {
   routes: LOSSY,
   trees: ['changed'],
@@ -106,11 +115,12 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
   { ...NEW_HANDLE, routes: [REPAIR], files: /^in-one-leaf\//, trees: ['new'] },
 
   { ...NEW_MTIME, routes: [REPAIR], files: /^in-one-leaf$/, trees: ['new'] },
-  { ...NEW_MTIME, routes: [DATA_LOST], files: /^(immutable-files|merged-increment|[^/]*-quota)$/,
-    trees: ['changed'] },
+  { ...NEW_MTIME, routes: [DATA_LOST], trees: ['changed'],
+    files: /^(immutable-files|merged-increment|[^/]*-quota|replaced-by-hard-links\/[ab])$/ },
 
   { ...NO_COPY, routes: LOSSY, files: OUTDATED, trees: ['changed'], aspects: DATA,
     becomes: 'earlier', report: LOSS },
+  { ...SEPARATE_FILES, routes: LOSSY, plan: NO_COPY.plan, report: LOSS },
   { ...NO_COPY, routes: LOSSY, files: /\/log\.gz$/, trees: ['changed'], aspects: EXISTENCE,
     becomes: NONE, report: LOSS },
   ...[{ files: /^no-copies\/scratch$/ }, { files: /^no-copies\/flagged$/, report: LOSS }]
@@ -139,6 +149,7 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
 ];
 
 const RESTORE_EXCEPTIONS: readonly Exception[] = [
+  { ...SEPARATE_FILES, routes: RESTORES },
   {
     routes: RESTORES,
     files: either(OUTDATED, OUTDATED_JOURNAL),

@@ -2,7 +2,8 @@
  * The file handles that NFS clients hold: those of every file that the site has ever had.
  *
  * A file keeps its identity by its inode number while the volume lives, and by its path through a
- * recovery. A handle must open the file for which it was made, or be stale.
+ * recovery. A replaced file can come back at its successor's path, and is known by its mtime.
+ * A handle must open the file for which it was made, or be stale.
  */
 import * as fs from 'node:fs';
 import { errnoName } from '../../../host/observe/errors.js';
@@ -17,6 +18,7 @@ interface File {
   id: string;
   ino: string;
   path: string;
+  mtime: string;
   handle: string;
 }
 
@@ -24,8 +26,8 @@ interface File {
 export interface Clients {
   /** The files that the volume had when it was last seen. */
   files: File[];
-  /** The id of the file for which each handle was made. */
-  handles: Record<string, string>;
+  /** The file for which each handle was made, as it was then. */
+  handles: Record<string, File>;
 }
 
 function currentFiles(): Omit<File, 'id'>[] {
@@ -36,7 +38,8 @@ function currentFiles(): Omit<File, 'id'>[] {
     const fd = fs.openSync(bytesOf(DIR, path), O.PATH | O.NOFOLLOW);
     const { type, bytes } = handleOf(`/proc/self/fd/${fd}`, undefined, AT_SYMLINK_FOLLOW);
     fs.closeSync(fd);
-    return { path, ino: `${stat.ino}`, handle: `${type}:${bytes.toString('hex')}` };
+    return { path, ino: `${stat.ino}`, mtime: `${stat.mtimeNs}`,
+      handle: `${type}:${bytes.toString('hex')}` };
   });
 }
 
@@ -55,7 +58,7 @@ function identify(clients: Clients, by: 'ino' | 'path'): File[] {
 /** Follows the changes of the living volume, and takes the handles of its new files. */
 export function takeHandles(clients: Clients): void {
   clients.files = identify(clients, 'ino');
-  for (const { handle, id } of clients.files) clients.handles[handle] ??= id;
+  for (const file of clients.files) clients.handles[file.handle] ??= file;
 }
 
 /** @returns the inode number, or the name of the error */
@@ -93,10 +96,11 @@ export function followRecovery(clients: Clients): Facts {
 export function misdirectedHandles(clients: Clients): string[] {
   const files = new Map(identify(clients, 'ino').map((file) => [file.ino, file]));
 
-  return withMount((mountFd) => Object.entries(clients.handles).flatMap(([handle, id]) => {
+  return withMount((mountFd) => Object.entries(clients.handles).flatMap(([handle, was]) => {
     const opened = open(mountFd, handle);
     const file = files.get(opened);
-    if (opened === 'ESTALE' || file?.id === id) return [];
-    return `the handle of ${id} opens ${file?.path ?? opened}`;
+    const hasComeBack = file?.path === was.path && file.mtime === was.mtime;
+    if (opened === 'ESTALE' || file?.id === was.id || hasComeBack) return [];
+    return `the handle of ${was.id} opens ${file?.path ?? opened}`;
   }));
 }

@@ -240,6 +240,12 @@ export const KINDS: readonly Kind[] = [
     change: 'gzip log',
   },
   {
+    name: 'replaced-by-hard-links',
+    rules: slowly('**'),
+    create: 'mkdir a b; files a/uncopied b/uncopied',
+    change: 'put new; ln -f new a/uncopied; mv new b/uncopied',
+  },
+  {
     name: 'newer-journal',
     rules: slowly('app.db'),
     create: NEW_DATABASE,
