@@ -18,7 +18,8 @@ import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import { Snapshot } from '../catalogue/snapshot.js';
-import { Rows } from '../spill/rows.js';
+import { decodeValue, encodeValue } from '../spill/rows.js';
+import { LineFile } from '../spill/sorter.js';
 import { History } from '../catalogue/history.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Found, Removal } from './browse/deleted.js';
@@ -68,7 +69,6 @@ export interface HistoryRow extends Row {
 export type DiffRow = Row & Difference;
 
 type Spooled = [source: number, removal: Removal | null, isDenied: boolean, part: number];
-type Spool = Rows<[], [StoredItem, ...Spooled]>;
 type Finder = (path: Path) => Promise<AsyncIterable<Found> | null>;
 
 function stateOf({ refusal, inode, newest, isSuspect }: Leaf): HistoryRow['state'] {
@@ -173,7 +173,8 @@ export class Browser {
   }
 
   /** Versions are chosen in two passes, and the volume can change between two walks. */
-  private async spool(find: Finder, spool: Spool): Promise<void> {
+  private async spool(find: Finder, file: LineFile): Promise<void> {
+    let count = 0;
     for (const [i, source] of this.sources.entries()) {
       const found = await find(source.names);
       if (found === null) this.missing.push(source);
@@ -185,18 +186,26 @@ export class Browser {
         const type = typeOf(entry.inode);
         const isDenied = (type === 'file' || type === 'directory') && await this.scope.access
           ?.allows(type === 'file' ? 'read' : 'list', entry.inode, path, part.position) === false;
-        await spool.add([], [storedOf(item), i, removal, isDenied, part.number]);
-        this.recovery.progress.count('names found', spool.count);
+        const facts: Spooled = [i, removal, isDenied, part.number];
+        if (file.add(encodeValue([storedOf(item), ...facts]))) await file.flush();
+        this.recovery.progress.count('names found', ++count);
       }
     }
+    await file.flush();
   }
 
   private async *rows(snapshot: Snapshot, find: Finder):
   AsyncGenerator<HistoryRow, void, undefined> {
     const { recovery } = this;
-    await using spool: Spool = new Rows(recovery.spill);
+    // `Rows` would sort them into a second file, and a user's scratch space is limited.
+    const file = new LineFile(recovery.effects.scratch);
     async function* spooled(): AsyncGenerator<[Item, ...Spooled]> {
-      for await (const [item, ...facts] of spool.under()) yield [itemAt(item), ...facts];
+      for await (const lines of file.read()) {
+        for (const line of lines) {
+          const [item, ...facts] = decodeValue(line) as [StoredItem, ...Spooled];
+          yield [itemAt(item), ...facts];
+        }
+      }
     }
     await using newest = await this.newestAfter(snapshot);
     const snapshots = newest === null ? [snapshot] : [snapshot, newest];
@@ -213,14 +222,18 @@ export class Browser {
       for await (const item of items) if (item !== null) yield { kind: 'leaf', item };
     }
     await using versions = new Versions(recovery, holdings, 'restore');
-    await this.spool(find, spool);
-    await versions.plan(steps());
-    recovery.progress.stop();
-    for await (const [item, source, removal, isDenied, part] of spooled()) {
-      const leaf = isDenied ? null : await versions.leafOf(item);
-      yield { source: this.sources[source] as Source, path: namesOf(item.place), removal,
-        inode: (leaf ?? item).inode, state: leaf === null ? 'denied' : stateOf(leaf),
-        isInconsistent: leaf?.contents?.record.inconsistentMs !== undefined, part };
+    try {
+      await this.spool(find, file);
+      await versions.plan(steps());
+      recovery.progress.stop();
+      for await (const [item, source, removal, isDenied, part] of spooled()) {
+        const leaf = isDenied ? null : await versions.leafOf(item);
+        yield { source: this.sources[source] as Source, path: namesOf(item.place), removal,
+          inode: (leaf ?? item).inode, state: leaf === null ? 'denied' : stateOf(leaf),
+          isInconsistent: leaf?.contents?.record.inconsistentMs !== undefined, part };
+      }
+    } finally {
+      await file.close();
     }
   }
 }
