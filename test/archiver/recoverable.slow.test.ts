@@ -204,6 +204,80 @@ await t.test("a batch of an earlier release's agent keeps its place in the journ
   t.strictSame((await rebuilt(s)).files, { f: 'two' });
 });
 
+/** Starts a copy that hangs after its upload. @returns a function that lets it finish */
+async function copiedSlowly(s: Scene, path: string, text: string): Promise<() => Promise<void>> {
+  await s.mount.write(path, Buffer.from(text));
+  s.cluster.commitAll();
+
+  let resume = (): void => undefined;
+  const hangs = new Promise<void>((onHang) => {
+    s.near.onStep = ({ op, key }): Promise<void> | undefined => {
+      if (op !== 'get' || !key.startsWith('c/')) return undefined;
+      s.near.onStep = null;
+      onHang();
+      return new Promise((resolve) => { resume = resolve; });
+    };
+  });
+  const ctx = await s.clock.until(Context.open(s.effects()));
+  const copying = copyNow(ctx, [s.mount.find(path).ino]);
+  await s.clock.until(hangs);
+
+  return async () => {
+    resume();
+    await s.clock.until(copying);
+    await ctx[Symbol.asyncDispose]();
+  };
+}
+
+/** On a mount with look-ups by inode number. */
+async function writeParts(s: Scene): Promise<void> {
+  const lookUp = (dirIno: bigint, name: Buffer): Promise<bigint | null> =>
+    Promise.resolve(s.cluster.nodes.get(dirIno)?.entries.get(String(name))?.ino ?? null);
+  s.cluster.commitAll();
+  await s.with((ctx) => ctx.catalogue.write({ drain: true }),
+    Object.assign(s.mount.volume(), { lookUp }));
+}
+
+/** Replaces a file by one without a copy, and rebuilds the volume. */
+async function lastArchived(s: Scene, path: string): Promise<string | undefined> {
+  await s.write('tmp');
+  s.mount.rename('tmp', path);
+  await writeParts(s);
+  return (await rebuilt(s)).files[path];
+}
+
+for (const fate of ['deleted', 'renamed']) {
+  await t.test(`the slow copy of a ${fate} file does not hide its successor`, async (t) => {
+    const s = await started(ONE);
+    const finish = await copiedSlowly(s, 'f', 'one');
+    if (fate === 'deleted') s.mount.unlink('f');
+    else s.mount.rename('f', 'g');
+    await copied(s, 'f', 'two');
+    await writeParts(s);
+
+    await finish();
+    await writeParts(s);
+    t.equal(await lastArchived(s, 'f'), 'two');
+  });
+}
+
+await t.test('a backlog in the journal does not hide the successor of a file', async (t) => {
+  const s = await started(ONE);
+  const dirs = Array.from({ length: 10 }, (_, depth) => `${'d/'.repeat(depth)}d`);
+  for (const dir of dirs) s.mount.mkdir(dir);
+  await copied(s, 'new', 'two');
+  for (const dir of dirs) await copied(s, `${dirs.at(-1)}/other`, dir);
+  await copied(s, 'f', 'one');
+  s.mount.rename('new', 'f');
+
+  // The changes take fewer parts than the journal, in which each batch has all directories.
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), catalogue: { limits: { inodes: 20 } } });
+  await writeParts(s);
+  s.effects = effects;
+  t.equal(await lastArchived(s, 'f'), 'two');
+});
+
 await t.test('a file that is one hole is still copied after a rebuild', async (t) => {
   const s = await started(ONE + ON_DEMAND);
   await s.write('hole');
