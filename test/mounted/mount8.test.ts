@@ -85,6 +85,14 @@ t.test('mounting again while another namespace keeps a copy', { skip }, async (t
     { status: 32, err: /still serves the former/ }, 'writes would go to the replaced image');
     host.must('mv "$1.old" "$1"', image);
   }
+
+  host.must('mv "$1" "$1.old" && cp --sparse=always "$1.old" "$1.new"', rig.data);
+  tt.match(host.sh('mount -t scoutfs -o "$1" "$2.new" "$3"',
+    `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, rig.mnt),
+  { status: 32, err: /still serves this volume from/ }, 'a data image moved by copying');
+  host.must('mv "$1.old" "$1"', rig.data);
+  host.mount();
+  tt.equal(rig.daemonPid, pid, 'the original images are accepted again');
 });
 
 t.test('an unmount commits while an overlay holds the volume', { skip }, async (tt) => {

@@ -135,8 +135,8 @@ async function waitForLeaving(clock: Clock, slotNr: number | null, metaDevice: s
  * @returns the mount, or null when there is no such daemon
  * @throws EBUSY if that is the daemon of a recovery, which no user may reach, or of replaced images
  */
-async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
-  o: MountOptions): Promise<StartedMount | null> {
+async function mountKept(slotNr: number | null, metaDevice: string, dataDevice: string,
+  dir: string, o: MountOptions): Promise<StartedMount | null> {
   const table = mountTable();
   const kept = slotNr === null ? undefined : listMounts().find((m) => m.alive &&
     m.quorumSlotNr === slotNr && m.connection !== null && isHeld(m.connection, table) &&
@@ -151,6 +151,11 @@ async function mountKept(slotNr: number | null, metaDevice: string, dir: string,
   if (replaced !== undefined) {
     throw errnoError('EBUSY', `process ${kept.pid} still serves the former ${replaced}, which has `
       + 'been replaced: end the processes and containers that use its mount');
+  }
+  // A move to another file system leaves nothing at the recorded path.
+  if (isReplacedFor(kept.pid, dataDevice)) {
+    throw errnoError('EBUSY', `process ${kept.pid} still serves this volume from ${kept.dataDevice}`
+      + `, not ${dataDevice}: end the processes and containers that use its mount`);
   }
 
   const opts = { source: kept.dataDevice, dir, subtype: 'scoutfs', readOnly: o.readOnly,
@@ -180,7 +185,7 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   const parsed = parseOptions(options);
   const { quorumSlotNr, metadevPath } = parsed;
   await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.print);
-  const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dir, parsed);
+  const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dataDevice, dir, parsed);
   if (kept !== null) return kept;
   // The daemon reopens its log from another working directory.
   const givenLog = r.logPath === null ? null : resolve(r.logPath);
