@@ -16,6 +16,7 @@ import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { ignoreBlockedChildren } from '../../env/os/directory_isolation.js';
 import { availableMemoryBytes, startHistoryWorker } from '../../env/os/history_worker.js';
 import { relayLogOnFuse } from '../../env/os/log_relay.js';
+import { keepMallocTrimmed } from '../../env/os/malloc_trim.js';
 import { showsNoStage } from '../../mount/options.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
@@ -67,6 +68,7 @@ export const runCommand = archiveCommand({
   // The log's thread would write into the progress line.
   logsTo: (args) => (args.flag('once') && process.stderr.isTTY ? [] : ['err']),
   run: async (args, io) => {
+    keepMallocTrimmed();
     if (args.flag('once')) return once(args, io);
     nameThisProcessAgent();
     ignoreBlockedChildren();
