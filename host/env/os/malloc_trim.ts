@@ -12,20 +12,21 @@ import { lazyBindings } from '../ffi.js';
 const UNACCOUNTED_BYTES_MAX = 160 << 20;
 const CHECK_INTERVAL_MS = 1000;
 
-const mallocTrim = lazyBindings((ffi) => {
-  try {
-    return ffi.func('int malloc_trim(size_t pad)');
-  } catch {
-    // Only glibc has it.
-    return null;
-  }
-});
+const mallocTrim = lazyBindings((ffi) => ffi.func('int malloc_trim(size_t pad)'));
 
-/** Lasts until the process exits. */
+function residentBytes(): number {
+  try {
+    return process.memoryUsage.rss();
+  } catch {
+    // It needs a free descriptor.
+    return 0;
+  }
+}
+
+/** Call it once; it lasts until the process exits. */
 export function keepMallocTrimmed(): void {
   setInterval(() => {
     const { total_heap_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
-    const unaccountedBytes = process.memoryUsage.rss() - heapBytes - bufferBytes;
-    if (unaccountedBytes > UNACCOUNTED_BYTES_MAX) mallocTrim()?.(0);
+    if (residentBytes() - heapBytes - bufferBytes > UNACCOUNTED_BYTES_MAX) mallocTrim()?.(0);
   }, CHECK_INTERVAL_MS).unref();
 }
