@@ -278,6 +278,26 @@ await t.test('a backlog in the journal does not hide the successor of a file', a
   t.equal(await lastArchived(s, 'f'), 'two');
 });
 
+await t.test('successors that need several parts are not hidden by slow copies', async (t) => {
+  const s = await started(ONE);
+  const paths = ['a', 'b', 'c', 'd', 'e', 'f'];
+  const finishers = [];
+  for (const path of paths) finishers.push(await copiedSlowly(s, path, 'one'));
+  for (const path of paths) {
+    s.mount.unlink(path);
+    await copied(s, path, 'two');
+    s.mount.setXattr(path, 'user.large', 'x'.repeat(60_000));
+  }
+  await writeParts(s);
+
+  for (const finish of finishers) await finish();
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), catalogue: { limits: { textBytes: 100_000 } } });
+  await writeParts(s);
+  s.effects = effects;
+  for (const path of paths) t.equal(await lastArchived(s, path), 'two', path);
+});
+
 await t.test('a file that is one hole is still copied after a rebuild', async (t) => {
   const s = await started(ONE + ON_DEMAND);
   await s.write('hole');
