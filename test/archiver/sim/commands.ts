@@ -50,6 +50,8 @@ export interface Outcome {
   named: string[];
   /** The files that it has listed as older. */
   older: string[];
+  /** A killed run has named these before it removed or replaced them. */
+  namedBeforeKill?: string[];
   /** After `adopt`, which has no `--consistent`: the files that it has listed as inconsistent. */
   inconsistent?: string[];
   /** After `adopt`: the files for which `status` shows a conflict. */
@@ -194,8 +196,9 @@ export class Commands {
     const { site } = this;
     const load = (clock: SimClock): SimCluster => loadDump(dump, { offline: true, clock });
     return this.recover(load, (effects, mount) => new Promise((resolve, reject) => {
+      const printed: string[] = [];
       const run = (volume: SimVolume): void => {
-        this.adoptOnce({ ...effects, volume }, rollForward).then(resolve, reject);
+        this.adoptOnce({ ...effects, volume }, rollForward, printed).then(resolve, reject);
       };
       const first = mount.volume();
       let changesLeft = 1 + site.random.faults.below(2 * ADOPT_CHANGES);
@@ -210,13 +213,16 @@ export class Commands {
     }));
   }
 
-  private async adoptOnce(effects: Effects & { volume: SimVolume }, rollForward: boolean):
-  Promise<Outcome> {
+  /** @param printed gets each lost or replaced path, and has those of a killed run */
+  private async adoptOnce(effects: Effects & { volume: SimVolume }, rollForward: boolean,
+    printed: string[]): Promise<Outcome> {
+    const namedBeforeKill = [...printed];
     const lines: string[] = [];
     const host = this.host(effects, lines);
     const [named, replaced]: [string[], string[]] = [[], []];
     const listeners = listenersOf((path, what) => {
       (what === 'replaced' ? replaced : named).push(path.toString('latin1'));
+      printed.push(path.toString('latin1'));
     });
 
     const { status, chain, rolledForward } = await adoptVolume(host, null,
@@ -228,7 +234,7 @@ export class Commands {
     await using ctx = await Context.open(effects);
     const { conflicts } = await new StatusReader(ctx).read({ examplesMax: 1000 });
     const { problems = [], older = [], inconsistent = [] } = rolledForward?.report ?? {};
-    return { status, named: [...named, ...pathsOf(problems)],
+    return { status, named: [...named, ...pathsOf(problems)], namedBeforeKill,
       older: [...replaced, ...pathsOf(older)],
       inconsistent: pathsOf(inconsistent.map((path) => ({ path }))),
       part: chain?.head.number ?? 0, hasGaps: hasGaps(lines),

@@ -76,8 +76,9 @@ class Comparison {
       .filter((node) => versions.some((v) => isOf(v, node)) || this.isTorn(node, versions))
       .map((node) => this.wrongAttributes(node, fromMs, lineage.length > 1 ? links : []));
     if (flaws.includes(null)) return;
+    const { named, older, namedBeforeKill = [] } = this.result;
     const isNamed =
-      [...this.result.named, ...this.result.older].some((path) => this.isLinkOf(path, links));
+      [...named, ...older, ...namedBeforeKill].some((path) => this.isLinkOf(path, links));
     if (!isFirm && (isNamed || nodes.length > readable.length ||
       nodes.some((each) => this.isIn(this.result.older, each)))) return;
     const outcome = readable.length > 0 ? 'returns an earlier version of'
