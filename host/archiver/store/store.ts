@@ -111,12 +111,16 @@ export class Store {
     readonly archive: ArchiveId, stored: StoredPolicy, readonly stats: Stats,
     readonly mode: Mode, readonly agentWatch: AgentWatch, markers?: MarkerCache) {
     const { volume, clock, random, log } = effects;
-    [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
+    this.volume = volume;
+    this.clock = clock;
+    this.random = random;
+    this.log = log;
     this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
     this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
     this.pipeline = effects.pipeline ?? new Pipeline();
     this.spill = { scratch: effects.scratch, chars: this.tuning.spillChars };
-    [this.policyText, this.keepHold] = [stored.text, stored.hold];
+    this.policyText = stored.text;
+    this.keepHold = stored.hold;
     this.policyRevision = stored.revision;
     this.policy = parsePolicy(Buffer.from(stored.text), 'the stored policy');
     this.policyId = idOf(this.policy);
