@@ -43,11 +43,13 @@ export function warnUnlessFatal({ log, stop }: { log: Log; stop: Stop }, subject
 /** Cancels the loops of an agent. */
 export class Stop {
   stopped = false;
+  private reason = '';
   private readonly listeners = new Set<() => void>();
 
   constructor(private readonly clock: Clock) {}
 
-  stop(): void {
+  stop(reason = 'interrupted'): void {
+    this.reason ||= reason;
     this.stopped = true;
     for (const listener of [...this.listeners]) listener();
   }
@@ -61,7 +63,7 @@ export class Stop {
 
   /** @throws a fatal error once stopped */
   check(): void {
-    if (this.stopped) throw new ScoutfsError(STOPPED, 'EINTR', { message: 'interrupted' });
+    if (this.stopped) throw new ScoutfsError(STOPPED, 'EINTR', { message: this.reason });
   }
 
   /** Waits for `work`, but at most for `limitMs`. @throws its error, if it fails by then */

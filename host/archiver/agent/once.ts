@@ -49,6 +49,7 @@ class Run {
   async attempt(name: TaskName, work: () => Promise<unknown>): Promise<void> {
     const { ctx } = this.w;
     try {
+      await ctx.checkPolicy();
       await work();
     } catch (e) {
       if (isFatal(e)) throw e;

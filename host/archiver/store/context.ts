@@ -64,6 +64,15 @@ export class Context extends Store implements AsyncDisposable {
     this.ownedUntilMs = startMs + Math.min(MINUTE_MS, OWNER_CHECK_FACTOR * tookMs);
   }
 
+  /**
+   * Call it before data is sent to the targets of a rule. A command can run for days, and only an
+   * agent has a task that notices a new policy.
+   */
+  async checkPolicyAndOwner(): Promise<void> {
+    if (this.mode !== 'agent') await this.checkPolicy();
+    await this.checkOwner();
+  }
+
   /** Stops the context if the volume has another policy by now. @throws the stop error */
   async checkPolicy(): Promise<void> {
     const { text, hold, revision } = await this.state.policy();
@@ -71,8 +80,8 @@ export class Context extends Store implements AsyncDisposable {
       this.keepHold = hold;
       this.policyRevision = revision;
     } else {
-      this.log.info('the policy has changed');
-      this.stop.stop();
+      if (this.mode === 'agent') this.log.info('the policy has changed');
+      this.stop.stop('the policy has changed; run the command again');
     }
     this.stop.check();
   }

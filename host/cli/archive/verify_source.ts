@@ -59,9 +59,7 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
 
     const problem = await withProgress(io,
       (progress) => { progress.count('bytes of the source read', comparison.readBytes); },
-      () => comparison.run(source, paceOutput), toolProgress(io)).catch((e: unknown) => {
-      throw ctx.stop.stopped ? errnoError('EINTR', 'the policy has changed; start again') : e;
-    });
+      () => comparison.run(source, paceOutput), toolProgress(io));
 
     const { same, ...others } = counts;
     const passed = problem === null && Object.values(others).every((count) => count === 0);
