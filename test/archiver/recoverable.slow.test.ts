@@ -24,9 +24,11 @@ import {
 import { Stop } from '../../host/archiver/stop.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import type { Inode } from '../../host/archiver/volume/volume.js';
+import type { Inode, Volume } from '../../host/archiver/volume/volume.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
+import { errnoError } from '../../host/observe/errors.js';
+import { silentLog } from '../../host/observe/log.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { archived, failing, recover, release, runDays, verifyFile } from './scene_steps.js';
@@ -34,6 +36,7 @@ import { simRoot } from './sim_tree.js';
 import { userFiles } from './sim/history.js';
 import type { SimMount } from './sim_cluster.js';
 import { SimCluster, contentsOf } from './sim_cluster.js';
+import type { SimVolume } from './sim_volume.js';
 
 const policyOf = (text: string): Recovery['policy'] => parsePolicy(Buffer.from(text), 'policy');
 
@@ -260,6 +263,41 @@ for (const fate of ['deleted', 'renamed']) {
     t.equal(await lastArchived(s, 'f'), 'two');
   });
 }
+
+/** @returns a volume whose look-ups fail, with a slow copy of a replaced file in its journal */
+async function withFailingLookUps(s: Scene): Promise<SimVolume & Volume> {
+  const finish = await copiedSlowly(s, 'f', 'one');
+  s.mount.unlink('f');
+  await copied(s, 'f', 'two');
+  await writeParts(s);
+
+  await finish();
+  s.cluster.commitAll();
+  return Object.assign(s.mount.volume(), { lookUp: () => Promise.reject(errnoError('EIO')) });
+}
+
+await t.test('a failed look-up does not hide the successor of a slow copy', async (t) => {
+  const s = await started(ONE);
+  await s.with((ctx) => ctx.catalogue.write({ drain: true }), await withFailingLookUps(s));
+  t.equal(await lastArchived(s, 'f'), 'two');
+});
+
+await t.test('an unreadable directory of a successor is reported, and stops nothing', async (t) => {
+  const s = await started(ONE);
+  const volume = await withFailingLookUps(s);
+  volume.lookUp = () => {
+    volume.onStep = (op) => { if (op === 'readdir') throw errnoError('EIO'); };
+    return Promise.reject(errnoError('EIO'));
+  };
+  const warnings: string[] = [];
+  const log = { ...silentLog, warn: (line: string) => { warnings.push(line); } };
+  const effects = s.effects.bind(s);
+  s.effects = (each) => ({ ...effects(each), log });
+
+  await s.with((ctx) => ctx.catalogue.write({ drain: true }), volume);
+  t.match(warnings, [/cannot read inode 1: /]);
+  t.strictSame(await listBatches(s.mount.volume()), []);
+});
 
 await t.test('a backlog in the journal does not hide the successor of a file', async (t) => {
   const s = await started(ONE);
