@@ -5,7 +5,7 @@
  * objects. With a small heap, every few MiB of short-lived buffers then start a full collection. A
  * large heap, in contrast, can reach four times the size of its live objects.
  *
- * Invariant: a process uses only one of the two settings, until it exits.
+ * Invariant: the first setting of a process applies until it exits.
  */
 import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 
@@ -20,6 +20,8 @@ let percent = DEFAULT_PERCENT;
 let timer: NodeJS.Timeout | undefined;
 
 function setGrowth(smallPercent: number, largePercent: number): void {
+  if (timer !== undefined) return;
+
   const adjust = (): void => {
     const isSmall = getHeapStatistics().used_heap_size <= SMALL_BYTES_MAX;
     const wanted = isSmall ? smallPercent : largePercent;
@@ -27,7 +29,7 @@ function setGrowth(smallPercent: number, largePercent: number): void {
     percent = wanted;
   };
 
-  timer ??= setInterval(adjust, CHECK_INTERVAL_MS).unref();
+  timer = setInterval(adjust, CHECK_INTERVAL_MS).unref();
   adjust();
 }
 
@@ -39,4 +41,9 @@ export function letSmallHeapGrow(): void {
 /** For the daemon, whose heap has an object for each inode that the kernel caches. */
 export function limitLargeHeap(): void {
   setGrowth(DEFAULT_PERCENT, SLOW_PERCENT);
+}
+
+/** For a command whose batches outlive the young generation, and then fill the heap as garbage. */
+export function limitHeap(): void {
+  setGrowth(SLOW_PERCENT, SLOW_PERCENT);
 }

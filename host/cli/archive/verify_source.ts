@@ -5,6 +5,7 @@
  */
 import * as fs from 'node:fs';
 import { Directory, SourceComparison } from '../../archiver.js';
+import { limitHeap } from '../../env/heap.js';
 import { encodePath, quotedPath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
@@ -35,6 +36,7 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
   const named = new FileArguments(args, io, 'verify');
   const [sourcePath, dirPath] = [encodePath(sourceText), encodePath(named.paths[0] ?? '')];
 
+  limitHeap();
   return withArchive(args, io, async (ctx, volume) => {
     const dir = await fs.promises.stat(dirPath, { bigint: true }).catch(cannotOpen(dirPath));
     if (!dir.isDirectory() || dir.dev !== volume.root.dev) {
