@@ -49,7 +49,6 @@ class Run {
   async attempt(name: TaskName, work: () => Promise<unknown>): Promise<void> {
     const { ctx } = this.w;
     try {
-      await ctx.checkPolicy();
       await work();
     } catch (e) {
       if (isFatal(e)) throw e;
@@ -136,8 +135,8 @@ export async function runOnce(ctx: Context, { noStage = false } = {}):
 Promise<{ summary: Heartbeat; undone: string[] }> {
   const w = new Workers(ctx, await Roster.create(ctx), noStage);
   const run = new Run(w);
-  await (ctx.policy.targets.length === 0 ? run.all(ORDER)
-    : whileServing(ctx, w.waiters, () => run.all(ORDER)));
+  const runAll = (): Promise<void> => ctx.whilePolicyHolds(() => run.all(ORDER));
+  await (ctx.policy.targets.length === 0 ? runAll() : whileServing(ctx, w.waiters, runAll));
   const { failedFiles } = ctx.stats.counters;
   const undone = [
     ...ctx.targets.reports().map((problem) => problem.message), ...run.undone,

@@ -206,7 +206,7 @@ export class Healer {
     }
     const needsHistory = this.needsHistory(await readLedgerOf(file, id), members, lacking);
     if (needsHistory && group === null) return false;
-    if (targets.length > 0) await ctx.checkPolicyAndOwner();
+    if (targets.length > 0) await ctx.checkOwner();
     const hasHistory = !needsHistory || await this.addHistory(ledger, members, group ?? undefined);
     // One object is better than two, unless it has to be thawed.
     const hasAll = (copy: Copy): number => Number(members.history.length > 0 && !copy.cold &&

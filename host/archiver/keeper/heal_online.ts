@@ -70,7 +70,7 @@ export class OnlineSource {
       const isComplete = entries.length === missing.length && !layout.lacksXattrs &&
         (!isWhole || gaps.length === 0) && !await this.isRenamed(ledger, entries);
       if (!isComplete && !await needsThaw()) break;
-      await ctx.checkPolicyAndOwner();
+      await ctx.checkOwner();
       if (gaps.length > 0) await setFact(ctx, file, moreName(target.name));
       try {
         if (!await this.write(file, ledger, layout, target)) return false;

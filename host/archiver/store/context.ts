@@ -5,6 +5,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { Stats } from '../stats.js';
+import { Stop } from '../stop.js';
 import { MINUTE_MS } from '../tuning.js';
 import { AgentWatch } from './heartbeat.js';
 import { Mender } from './mender.js';
@@ -64,15 +65,6 @@ export class Context extends Store implements AsyncDisposable {
     this.ownedUntilMs = startMs + Math.min(MINUTE_MS, OWNER_CHECK_FACTOR * tookMs);
   }
 
-  /**
-   * Call it before data is sent to the targets of a rule. A command can run for days, and only an
-   * agent has a task that notices a new policy.
-   */
-  async checkPolicyAndOwner(): Promise<void> {
-    if (this.mode !== 'agent') await this.checkPolicy();
-    await this.checkOwner();
-  }
-
   /** Stops the context if the volume has another policy by now. @throws the stop error */
   async checkPolicy(): Promise<void> {
     const { text, hold, revision } = await this.state.policy();
@@ -84,6 +76,35 @@ export class Context extends Store implements AsyncDisposable {
       this.stop.stop('the policy has changed; run the command again');
     }
     this.stop.check();
+  }
+
+  /**
+   * For a command that copies. It can run for days, and has no task that notices a new policy.
+   * @throws the stop error, also if the policy has changed just before the end of `work`
+   */
+  async whilePolicyHolds<T>(work: () => Promise<T>): Promise<T> {
+    await this.checkPolicy();
+
+    const end = new Stop(this.clock);
+    const polling = this.pollPolicy(end);
+    try {
+      const result = await work();
+      await this.checkPolicy();
+      return result;
+    } finally {
+      end.stop();
+      await polling;
+      // The stop cancels the transfers, whose errors would hide the cause.
+      this.stop.check();
+    }
+  }
+
+  private async pollPolicy(end: Stop): Promise<void> {
+    for (;;) {
+      await end.sleep(this.tuning.pollMs);
+      if (end.stopped || this.stop.stopped) return;
+      await this.checkPolicy().catch(() => undefined);
+    }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
