@@ -38,11 +38,10 @@ const STEPS: { [K in Kind]: Step<Results[K]> } = {
   release: releaseNow,
   async copy(ctx, stager, batch, onDone) {
     const left = new Set(batch);
-    const exempt = await ctx.whilePolicyHolds(() =>
-      copyNamed(ctx, new Healer(ctx, stager), batch, (file, reason) => {
-        ctx.stop.check();
-        if (left.delete(file)) onDone(file, { outcome: 'failed', reason });
-      }));
+    const exempt = await copyNamed(ctx, new Healer(ctx, stager), batch, (file, reason) => {
+      ctx.stop.check();
+      if (left.delete(file)) onDone(file, { outcome: 'failed', reason });
+    });
     for (const file of left) onDone(file, { outcome: exempt.has(file) ? 'exempt' : 'copied' });
   },
 };

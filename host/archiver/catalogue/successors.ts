@@ -5,7 +5,7 @@
  *
  * Invariants
  *   - a name is looked up once, and only if its inode has lost it
- *   - a failed look-up is no proof that a name is free: its directory is listed instead, or reported
+ *   - a failed look-up is no proof that a name is free: its directory is listed, or reported
  */
 import { forEachLimit } from '../../util/async.js';
 import { ignoreUnlessFatal } from '../stop.js';

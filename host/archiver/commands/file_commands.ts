@@ -31,10 +31,11 @@ export class FileCommands {
   async copy<F extends { ino: bigint }>(batch: readonly F[],
     onFailure: (file: F, reason: string) => void): Promise<number> {
     let exempt = 0;
-    await runBatch(this.ctx, this.stager, 'copy', batch, (file, result) => {
-      if (result.outcome === 'exempt') exempt++;
-      if (result.outcome === 'failed') onFailure(file, result.reason);
-    });
+    await this.ctx.whilePolicyHolds(() =>
+      runBatch(this.ctx, this.stager, 'copy', batch, (file, result) => {
+        if (result.outcome === 'exempt') exempt++;
+        if (result.outcome === 'failed') onFailure(file, result.reason);
+      }));
     return exempt;
   }
 
