@@ -272,6 +272,28 @@ void t.test('the calls of a dead process are withdrawn', async (t) => {
   t.strictSame([reads > 0, a.count('get c/'), s.offline('f')], [true, reads, ['f']]);
 });
 
+void t.test("a new policy ends a copy that another host's agent runs", async (t) => {
+  const s = await Scene.start(MANUAL);
+  new Host(s).agent();
+  await s.write('f');
+  await s.clock.advance(10_000);
+  const uploading = new Promise<void>((resolve) => {
+    s.far.onStep = ({ op, key }) => {
+      if (op !== 'put' || !key.startsWith('c/')) return;
+      s.far.onStep = null;
+      resolve();
+      return s.clock.sleep(MINUTE_MS);
+    };
+  });
+
+  const changed = uploading.then(() => s.setPolicy(`${MANUAL}keep: 400d\n`));
+  await t.rejects(new Host(s, 'announced').command((ctx) => FileCommands.run(ctx, (commands) =>
+    commands.copy([s.mount.find('f')], () => undefined))), /the policy has changed/);
+  await changed;
+  await s.clock.advance(EXPIRY_MS);
+  t.strictSame(calls(s), []);
+});
+
 void t.test('the reader of a file that no other mount can open gets EIO', async (t) => {
   const s = await released();
   const { b, server } = await twoAgents(s, 'announced');
