@@ -15,7 +15,7 @@ import type { SimMount } from '../lib/simmount.js';
 import { watchZeroing } from '../lib/zero_steps.js';
 import type { Change, Model } from './model.js';
 import { BLOCK } from './model.js';
-import { countSteps } from './steps.js';
+import { countSteps, watchGrowth } from './steps.js';
 import { zeroWatcher } from './zeroing.js';
 
 /** Between two attempts to bring a file back whose device fails. */
@@ -32,6 +32,7 @@ export class Archive implements ArchiveWatcher {
   private constructor(private readonly m: SimMount, private readonly model: Model) {
     this.calls = new SimArchive(m);
     countSteps(m, model);
+    watchGrowth(m, model, this.wrong);
     watchArchive(m, this);
     watchZeroing(m, zeroWatcher(model, this.wrong));
     const { waiters } = m.client.fs;

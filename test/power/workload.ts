@@ -255,9 +255,8 @@ export class Work {
       const offset = this.below(FILE_BYTES_MAX);
       const len = 1 + this.below(100_000);
       const keep = mayKeepSize && this.below(2) === 0;
-      await this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len, () => {
-        if (!keep) this.note('fallocate', { what: 'grow', ino, size: offset + len });
-      });
+      await this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len);
+      if (!keep) this.count('fallocate');
     });
   }
 
