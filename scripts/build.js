@@ -89,7 +89,7 @@ async function compileHost(modules) {
 
 async function transpile(entryPoints) {
   const { build } = await import('esbuild');
-  await build({ entryPoints, outbase: '.', outdir: 'dist', target: 'node20', sourcemap: true,
+  await build({ entryPoints, outbase: '.', outdir: 'dist', target: 'node26', sourcemap: true,
     sourcesContent: false, logLevel: 'warning' }).catch(() => process.exit(1));
 }
 

@@ -56,7 +56,7 @@ const quick = await precompile(often, join(OUT, 'lib'), external, SUBSETS);
 const { metafile, outputFiles } = await build({
   entryPoints: entries.filter((path) => !often.includes(path)),
   outdir: join(OUT, 'lib'), entryNames: '[name]', chunkNames: 'part-[hash]',
-  bundle: true, splitting: true, format: 'esm', platform: 'node', target: 'node20',
+  bundle: true, splitting: true, format: 'esm', platform: 'node', target: 'node26',
   external, metafile: true, write: false, logLevel: 'warning',
   // CommonJS packages load Node's modules with require().
   banner: { js: 'import { createRequire as requireOf } from "node:module";\n' +

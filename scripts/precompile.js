@@ -116,7 +116,7 @@ const leanArchiver = {
 export async function precompile(entries, outdir, external, subsets = {}) {
   const { metafile: { inputs }, outputFiles } = await build({
     entryPoints: entries, outdir, entryNames: '[name]', bundle: true, format: 'cjs',
-    platform: 'node', target: 'node20', external, logLevel: 'warning',
+    platform: 'node', target: 'node26', external, logLevel: 'warning',
     metafile: true, write: false,
     define: { 'import.meta.url': 'moduleUrl' },
     banner: {

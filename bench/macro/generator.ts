@@ -112,7 +112,7 @@ function worker(dir: string, files: number, seqMib: number): void {
     if (phase === undefined) {
       process.chdir('/');
       fs.rmdirSync(dir);
-      process.disconnect();
+      process.disconnect?.();
       return;
     }
     const latenciesNs: number[] = [];

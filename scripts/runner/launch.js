@@ -52,7 +52,7 @@ function installModule(name, contents) {
 export async function bundleTap() {
   const { outputFiles } = await build({
     stdin: { contents: TAP_ENTRY, resolveDir: ROOT },
-    bundle: true, format: 'esm', platform: 'node', target: 'node20', logLevel: 'warning',
+    bundle: true, format: 'esm', platform: 'node', target: 'node26', logLevel: 'warning',
     write: false,
     banner: { js: 'import { createRequire as requireOf } from "node:module";\n' +
       'const require = requireOf(import.meta.url);' },

@@ -1,5 +1,5 @@
 /** The text form of quota rules: upstream's output is parsed and printed unchanged. */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { byDecision, parseQuotaRule, quotaRuleText, ruleFromStored, storedRule }
   from '../../host/api/quota.js';
@@ -17,7 +17,7 @@ const rule = fc.record({
 
 t.test('any rule is read back', async (t) => {
   // Some of fast-check's records have no prototype; their clones are plain objects.
-  const rules = structuredClone(fc.sample(rule, { seed: 7, numRuns: 200 }));
+  const rules = structuredClone(await fc.sample(rule, { seed: 7, numRuns: 200 }));
   t.strictSame(rules.map((r) => ruleFromStored(storedRule(parseQuotaRule(quotaRuleText(r))))),
     rules);
 });

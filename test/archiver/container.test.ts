@@ -5,7 +5,7 @@ import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { Test } from 'tap';
 import t from 'tap';
 import type { Member, Placed } from '../../host/archiver/format/container.js';
@@ -170,7 +170,7 @@ function holds(copy: Stored, live: readonly Placed[]): boolean {
 
 t.test('repacking twice keeps exactly the live members', async (t) => {
   const members = fc.array(fc.record({ size: fc.nat(1500), lives: fc.nat(2) }), { maxLength: 12 });
-  await fc.assert(fc.asyncProperty(members, async (list) => {
+  await fc.assert(fc.property(members, async (list) => {
     const inputs = list.map(({ size }, i) => ({ path: raw(`f${i}`), bytes: noise(size, i) }));
     const { copy: first, placed } = await write(inputs);
     let copy = first;

@@ -1,7 +1,7 @@
 /**
  * Parsing of archive policies, and the matching of their rules.
  */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { featuresOf } from '../../host/archiver/policy/agent_version.js';
 import type { FileFacts, Policy } from '../../host/archiver/policy/policy.js';
@@ -215,7 +215,7 @@ t.test('oversized input and alias bombs', async (t) => {
 t.test('any edit is accepted or refused in one printable line', async (t) => {
   const edit = fc.tuple(fc.nat(EXAMPLE.length), fc.nat(8),
     fc.string({ unit: fc.constantFrom(...Array.from('{}[]:,*&!|>"\'#%@?-\\ \n\t0a\u202e')) }));
-  fc.assert(fc.property(edit, ([at, removed, inserted]) =>
+  await fc.assert(fc.property(edit, ([at, removed, inserted]) =>
     /^(?:accepted|p\.yaml: line \d+, column \d+: \P{C}+)$/u
       .test(refusal(EXAMPLE.slice(0, at) + inserted + EXAMPLE.slice(at + removed)))),
   { seed: 1, numRuns: 500 });

@@ -5,7 +5,7 @@
  * in exactly one place after every commit.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { Rec } from '../../host/core/trees.js';
 import { DataExtents } from '../../host/mount/data_extents.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -210,7 +210,7 @@ function same(got: unknown, want: unknown, what: string): void {
 
 void t.test('extents of two trees against a map of owners', async () => {
   const ops = fc.array(extOp, { minLength: 1, maxLength: 40 });
-  await fc.assert(fc.asyncProperty(ops, async (ops) => {
+  await fc.assert(fc.property(ops, async (ops) => {
     const w = new ExtentWorld(stress());
     for (const o of ops) await w.apply(o);
     await w.verify();
@@ -222,7 +222,7 @@ void t.test('extents of two trees against a map of owners', async () => {
 });
 
 void t.test('an extent change that runs out of blocks leaves both trees as they were', async () => {
-  await fc.assert(fc.asyncProperty(fc.array(extOp, { minLength: 5, maxLength: 30 }),
+  await fc.assert(fc.property(fc.array(extOp, { minLength: 5, maxLength: 30 }),
     fc.integer({ min: 0, max: 200 }), async (ops, avail) => {
       const s = stress();
       const w = new ExtentWorld(s);
@@ -305,7 +305,7 @@ async function serverStep(m: MiniServer, o: ServerOp): Promise<void> {
 
 for (const [listNr, extentBlocks] of [[600, 3000], [250, 330]] as const) {
   void t.test(`each of ${listNr} + ${extentBlocks} blocks is in one place`, async () => {
-    await fc.assert(fc.asyncProperty(fc.array(serverOp, { minLength: 5, maxLength: 60 }),
+    await fc.assert(fc.property(fc.array(serverOp, { minLength: 5, maxLength: 60 }),
       async (ops) => {
         const m = new MiniServer(stress(), listNr, extentBlocks);
         await m.start();
@@ -423,7 +423,7 @@ class DataWorld {
 }
 
 void t.test('file data: each block is free, freed or held', async () => {
-  await fc.assert(fc.asyncProperty(fc.array(dataOp, { minLength: 5, maxLength: 80 }),
+  await fc.assert(fc.property(fc.array(dataOp, { minLength: 5, maxLength: 80 }),
     async (ops) => {
       const w = new DataWorld(stress());
       await w.start();
@@ -466,7 +466,7 @@ void t.test('file data: invalid requests', async (tt) => {
 // ---- many callers at once ----
 
 void t.test('callers of one transaction that wait for each other\'s blocks', async () => {
-  await fc.assert(fc.asyncProperty(
+  await fc.assert(fc.property(
     fc.array(fc.array(fc.integer({ min: 0, max: 300 }), { minLength: 10, maxLength: 120 }),
       { minLength: 2, maxLength: 5 }),
     fc.array(extOp, { minLength: 5, maxLength: 20 }), async (lists, ops) => {

@@ -4,7 +4,7 @@
  * run out of blocks.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { crc32c } from '../../host/core/crc32c.js';
 import { Rec, parentOf } from '../../host/core/trees.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -248,7 +248,7 @@ async function verify(s: Space, root: Rec, model: Map<number, Uint8Array>): Prom
 }
 
 void t.test('random operations against a model, blocks evicted at any allowed moment', async () => {
-  await fc.assert(fc.asyncProperty(fc.array(op, { maxLength: 60 }), async (ops) => {
+  await fc.assert(fc.property(fc.array(op, { maxLength: 60 }), async (ops) => {
     // few slots, so that eviction happens during calls as well
     const s = makeSpace(7999, { memoryBytes: 24 << 20, slotShare: 0.4 });
     const root = new Rec(s.core, 24);

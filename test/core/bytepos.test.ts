@@ -1,7 +1,7 @@
 /**
  * Positions up to 2^63 - 1 against the same arithmetic in bigints.
  */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import * as P from '../../host/core/bytepos.js';
 
@@ -19,9 +19,9 @@ t.test('each value has one representation', (t) => {
   t.end();
 });
 
-t.test('arithmetic matches bigint', (t) => {
+t.test('arithmetic matches bigint', async (t) => {
   const v = new DataView(new ArrayBuffer(8));
-  fc.assert(fc.property(anyPos, anyPos, (a, b) => {
+  await fc.assert(fc.property(anyPos, anyPos, (a, b) => {
     const [p, q] = [P.toPos(a), P.toPos(b)];
     v.setBigUint64(0, a, true);
     const read = P.readPos(v, 0);
@@ -38,7 +38,6 @@ t.test('arithmetic matches bigint', (t) => {
       && BigInt(P.blocksRoundUp(p)) === (a + 4095n) / 4096n
       && P.posOfBlock(P.blockOf(p)) === P.toPos(a - a % 4096n);
   }), { numRuns: 2000 });
-  t.end();
 });
 
 t.test('the limit', (t) => {

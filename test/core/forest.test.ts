@@ -2,7 +2,7 @@
  * The forest: merging of versions over trees, bloom skips, stale and missing blocks, the
  * barrier, and the writing of dirty items exactly once.
  */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { crc32c } from '../../host/core/crc32c.js';
 import { ITEM_WINDOWS } from '../../host/core/item_exports.js';
@@ -407,7 +407,7 @@ function randomTree(rnd: (below: number) => number, deletions: boolean): Tree {
 }
 
 t.test('random forests, cold blocks, local changes', async (t) => {
-  await fc.assert(fc.asyncProperty(fc.integer({ min: 1, max: 1 << 30 }), async (seed) => {
+  await fc.assert(fc.property(fc.integer({ min: 1, max: 1 << 30 }), async (seed) => {
     const rnd = seeded(seed);
     const f = new ForestSpace((20 + rnd(200)) * 16_384, seed);
     const lock = f.lock(denseKey(0), denseEnd(KEYS - 1), WRITE, 5);
@@ -482,7 +482,7 @@ function treeItems(f: ForestSpace, lt: Rec): Map<string, string> {
 }
 
 t.test('dirty items reach the log tree once, despite retries', async (t) => {
-  await fc.assert(fc.asyncProperty(fc.integer({ min: 1, max: 1 << 30 }), async (seed) => {
+  await fc.assert(fc.property(fc.integer({ min: 1, max: 1 << 30 }), async (seed) => {
     const rnd = seeded(seed);
     const f = new ForestSpace(8 << 20, seed);
     const lock = f.lock(denseKey(0), denseEnd(KEYS - 1), WRITE, 5);

@@ -3,7 +3,7 @@
  * computed incrementally.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { CRC_INIT, crc32c } from '../../host/core/crc32c.js';
 import { direntNameHash, fingerprint, fnv1a32, fnv1a64 } from '../../host/core/hash.js';
 import { hexBytes } from '../lib/hex.js';
@@ -48,7 +48,7 @@ t.test('crc32c has no final inversion', async (t) => {
 });
 
 t.test('crc32c of pieces is crc32c of the whole, at any split and alignment', async (t) => {
-  fc.assert(fc.property(fc.uint8Array({ maxLength: 100 }), fc.nat(100), (bytes, cut) => {
+  await fc.assert(fc.property(fc.uint8Array({ maxLength: 100 }), fc.nat(100), (bytes, cut) => {
     const at = Math.min(cut, bytes.length);
     const pieces = crc32c(crc32c(CRC_INIT, bytes.subarray(0, at)), bytes.subarray(at));
     return pieces === crc32c(CRC_INIT, bytes);
@@ -57,7 +57,7 @@ t.test('crc32c of pieces is crc32c of the whole, at any split and alignment', as
 });
 
 t.test('fingerprints keep the byte order of short names', async (t) => {
-  fc.assert(fc.property(fc.uint8Array({ minLength: 1, maxLength: 4 }),
+  await fc.assert(fc.property(fc.uint8Array({ minLength: 1, maxLength: 4 }),
     fc.uint8Array({ minLength: 1, maxLength: 4 }), (a, b) => {
       const c = Buffer.compare(a, b);
       const d = fingerprint(a) - fingerprint(b);

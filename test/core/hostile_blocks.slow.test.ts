@@ -4,7 +4,7 @@
  * fields are changed at random: counts, links, offsets, lengths, references, windows and numbers.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { crc32c } from '../../host/core/crc32c.js';
 import { Rec } from '../../host/core/trees.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -104,7 +104,7 @@ async function stillWorks(s: Space): Promise<void> {
 }
 
 void t.test('malformed trees', async () => {
-  await fc.assert(fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 6 }),
+  await fc.assert(fc.property(fc.array(change, { minLength: 1, maxLength: 6 }),
     fc.array(fc.nat({ max: 120 }), { minLength: 5, maxLength: 30 }), async (changes, ns) => {
       const s = makeSpace(2000, { memoryBytes: 32 << 20, mergeWindowBytes: 65536 });
       const root = new Rec(s.core, 24);
@@ -145,7 +145,7 @@ void t.test('malformed trees', async () => {
 });
 
 void t.test('malformed free extents', async () => {
-  await fc.assert(fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 6 }),
+  await fc.assert(fc.property(fc.array(change, { minLength: 1, maxLength: 6 }),
     fc.array(fc.integer({ min: 60, max: 2500 }), { minLength: 5, maxLength: 30 }),
     async (changes, ns) => {
       const s = makeSpace(3000, { memoryBytes: 32 << 20 });
@@ -177,7 +177,7 @@ void t.test('malformed free extents', async () => {
 void t.test('malformed lists', async () => {
   const edit = fc.record({ block: fc.nat(), field: fc.nat(), value: interesting,
     head: fc.boolean() });
-  await fc.assert(fc.asyncProperty(fc.array(edit, { minLength: 1, maxLength: 4 }), fc.boolean(),
+  await fc.assert(fc.property(fc.array(edit, { minLength: 1, maxLength: 4 }), fc.boolean(),
     async (edits, cyclic) => {
       const s = makeSpace(3000, { memoryBytes: 32 << 20 });
       const last = writeList(s.dev, 902, [...range(3200, 3230)]);

@@ -2,7 +2,7 @@
  * The item cache: the rules of each operation, then random histories against a plain
  * model that knows what is stored, what is dirty and what must still be covered.
  */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { ABSENT } from '../../host/core/items.js';
 import { ScoutfsError } from '../../host/observe/errors.js';
@@ -484,9 +484,9 @@ function syncCoverage(c: TestCache, lock: number, m: Model, added: [number, numb
   }
 }
 
-t.test('random histories agree with the model', (t) => {
+t.test('random histories agree with the model', async (t) => {
   const steps = fc.array(step, { maxLength: 400, size: 'max' });
-  fc.assert(fc.property(fc.integer({ min: 16, max: 24 }), steps, (pages, history) => {
+  await fc.assert(fc.property(fc.integer({ min: 16, max: 24 }), steps, (pages, history) => {
     const c = shared(pages);
     const lock = c.lock(denseKey(0), denseEnd(KEYS - 1), WRITE, 5);
     c.core.x.itemSetTransSeq(10);
@@ -502,10 +502,9 @@ t.test('random histories agree with the model', (t) => {
     c.core.x.pageVerify();
   }), { numRuns: 150, seed: 20 });
   t.pass('150 histories');
-  t.end();
 });
 
-t.test('random forced changes and increments under write-only locks', (t) => {
+t.test('random forced changes and increments under write-only locks', async (t) => {
   const n = fc.integer({ min: 0, max: 60 });
   const forced = fc.array(fc.oneof(
     { weight: 8, arbitrary: fc.record({ op: fc.constantFrom('create' as const, 'delete' as const),
@@ -515,7 +514,7 @@ t.test('random forced changes and increments under write-only locks', (t) => {
     { weight: 1, arbitrary: fc.constant({ op: 'commit' as const }) },
     { weight: 1, arbitrary: fc.constant({ op: 'invalidate' as const }) },
   ), { maxLength: 200, size: 'max' });
-  fc.assert(fc.property(forced, (steps) => {
+  await fc.assert(fc.property(forced, (steps) => {
     const c = shared(16);
     const index = c.lock(denseKey(0), denseEnd(60), WRITE_ONLY, 3);
     const totals = c.lock({ ...denseKey(0), zone: 12 }, { ...denseEnd(60), zone: 12 },
@@ -556,5 +555,4 @@ t.test('random forced changes and increments under write-only locks', (t) => {
     c.core.x.pageVerify();
   }), { numRuns: 100, seed: 8 });
   t.pass('100 histories');
-  t.end();
 });

@@ -3,7 +3,7 @@
  * random keys.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { fnv1a32, fnv1a64 } from '../../host/core/hash.js';
 import { Key } from '../../host/core/format.js';
 import {
@@ -120,21 +120,21 @@ const u8 = fc.oneof(fc.nat(255), fc.constantFrom(0, 255));
 const anyKey = fc.record({ zone: u8, first: u64, type: u8, second: u64, third: u64, fourth: u8 });
 
 t.test('stored keys compare as key objects do', async (t) => {
-  fc.assert(fc.property(anyKey, anyKey, (a, b) =>
+  await fc.assert(fc.property(anyKey, anyKey, (a, b) =>
     Math.sign(compareKeyBytes(keyBytes(a), 0, keyBytes(b), 0)) === compareKeys(a, b)));
-  fc.assert(fc.property(anyKey, (a) => compareKeys(a, { ...a }) === 0));
+  await fc.assert(fc.property(anyKey, (a) => compareKeys(a, { ...a }) === 0));
   t.pass();
 });
 
 t.test('stored keys increment and decrement as key objects do', async (t) => {
-  fc.assert(fc.property(anyKey, (k) => {
+  await fc.assert(fc.property(anyKey, (k) => {
     const b = keyBytes(k);
     incKeyBytes(b, 0);
     if (bytesHex(b) !== bytesHex(keyBytes(incKey(k)))) return false;
     decKeyBytes(b, 0);
     return bytesHex(b) === bytesHex(keyBytes(k)) && compareKeys(decKey(incKey(k)), k) === 0;
   }));
-  fc.assert(fc.property(anyKey, (k) =>
+  await fc.assert(fc.property(anyKey, (k) =>
     compareKeys(k, keyOnes()) === 0 || compareKeys(incKey(k), k) === 1));
   t.strictSame(incKey(keyOnes()), keyZeros(), 'the last key wraps');
 });

@@ -5,7 +5,7 @@
  * its key is merged and nothing else is. Also freeing trees, which follows every merge.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { AllocListHead } from '../../host/core/format.js';
 import { Rec, parentOf } from '../../host/core/trees.js';
 import { listBlocks } from '../lib/extents.js';
@@ -239,7 +239,7 @@ function keyAfter(k: Uint8Array): Uint8Array {
 
 void t.test('random inputs against a map', async () => {
   const several = fc.array(bursts, { minLength: 1, maxLength: 4 });
-  await fc.assert(fc.asyncProperty(bursts, several, options,
+  await fc.assert(fc.property(bursts, several, options,
     async (fs, lists, opts) => {
       const s = stress();
       const model = fsTree(fs);
@@ -256,7 +256,7 @@ void t.test('random inputs against a map', async () => {
 
 void t.test('only the range is merged', async () => {
   const bound = fc.integer({ min: 0, max: 900 });
-  await fc.assert(fc.asyncProperty(bursts, bursts, bound, bound, options,
+  await fc.assert(fc.property(bursts, bursts, bound, bound, options,
     async (fs, list, a, b, opts) => {
       const s = stress();
       const model = fsTree(fs);
@@ -396,7 +396,7 @@ async function freedNumbers(s: Space): Promise<number[]> {
 }
 
 void t.test('freeing a tree: every block once, whatever the budgets', async () => {
-  await fc.assert(fc.asyncProperty(bursts, fc.array(fc.integer({ min: 1, max: 70 }),
+  await fc.assert(fc.property(bursts, fc.array(fc.integer({ min: 1, max: 70 }),
     { minLength: 1, maxLength: 10 }), fc.boolean(), async (fs, budgets, commits) => {
     const s = stress();
     const root = await build(s, fsTree(fs));

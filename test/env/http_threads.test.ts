@@ -40,7 +40,7 @@ for (const [name, end] of Object.entries(ENDINGS)) {
     await job;
     body.fill(FREED);
     let hasFreed = false;
-    accepted.on('data', (bytes) => {
+    accepted.on('data', (bytes: Buffer) => {
       hasFreed ||= bytes.includes(FREED);
       if (hasFreed) accepted.destroy();
     });

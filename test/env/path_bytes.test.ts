@@ -1,7 +1,7 @@
 /**
  * Paths with any bytes survive decoding, JSON and the escapes of the mount table.
  */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { parseMountTable } from '../../host/env/os/mount_table.js';
 import { decodePath, encodePath } from '../../host/env/os/path_bytes.js';
@@ -13,14 +13,14 @@ const paths = fc.array(fc.oneof(characters.map((c) => Buffer.from(c)),
   .map((parts) => Buffer.concat([Buffer.from('/'), ...parts]));
 
 t.test('a mount point is read back from mountinfo byte for byte', async (t) => {
-  const result = fc.check(fc.property(paths, (path) => {
+  await fc.assert(fc.property(paths, (path) => {
     const escaped = path.toString('latin1').replace(/[ \t\n\\]/g,
       (c) => `\\${c.charCodeAt(0).toString(8).padStart(3, '0')}`);
     const line = Buffer.from(`5 1 0:7 / ${escaped} rw - fuse.scoutfs /dev/data rw\n`, 'latin1');
     const dir = JSON.stringify(parseMountTable(decodePath(line))[0]?.dir);
     return encodePath(JSON.parse(dir) as string).equals(path);
   }), { seed: 1, numRuns: 2000 });
-  t.equal(result.counterexample, null);
+  t.pass('for 2,000 paths');
 });
 
 t.test('valid UTF-8 is ordinary text', async (t) => {

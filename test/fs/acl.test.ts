@@ -3,7 +3,7 @@
  * inheritance on items, with random waits.
  */
 import t from 'tap';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import {
   ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_NO_ID, ACL_OTHER, ACL_USER, ACL_USER_OBJ, chmodAcl,
   decodeAcl, encodeAcl, inheritAcl, isEquivalent, modeOf,
@@ -72,7 +72,7 @@ void t.test('the on-disk encoding', (t) => {
   t.end();
 });
 
-void t.test('modes', (t) => {
+void t.test('modes', async (t) => {
   t.equal(modeOf(acl('u6 g4 o1'), 0o102777), 0o102641);
   t.equal(modeOf(acl('u6 U3:7 g4 m5 o1'), 0o40000), 0o40651, 'the mask is the group bits');
   t.ok(isEquivalent(acl('u6 g4 o1')));
@@ -100,7 +100,7 @@ void t.test('modes', (t) => {
         ? [{ tag: ACL_MASK, perm: r.m, id: ACL_NO_ID }] : []),
       { tag: ACL_OTHER, perm: r.o, id: ACL_NO_ID },
     ]);
-  fc.assert(fc.property(anyAcl, fc.integer({ min: 0, max: 0o177777 }), (a, mode) => {
+  await fc.assert(fc.property(anyAcl, fc.integer({ min: 0, max: 0o177777 }), (a, mode) => {
     const back = decodeAcl(encodeAcl(a));
     const changed = chmodAcl(a, mode);
     const { access, mode: inherited } = inheritAcl(a, mode);
@@ -110,7 +110,6 @@ void t.test('modes', (t) => {
       (inherited & 0o777) === (modeOf(a, 0) & mode & 0o777) && inherited >> 9 === mode >> 9 &&
       modeOf(access, inherited) === inherited && decodeAcl(encodeAcl(access)) !== null;
   }));
-  t.end();
 });
 
 class Tree {

@@ -16,7 +16,7 @@ const ENV = { ...process.env, STILL_MS: '500' };
 /** Compiles the example into the package, whose library it imports by name. */
 function compile(): string {
   const source = readFileSync(join(repoDir, 'examples', 'archive.ts'), 'utf8');
-  const { code } = transformSync(source, { loader: 'ts', target: 'node20', format: 'esm' });
+  const { code } = transformSync(source, { loader: 'ts', target: 'node26', format: 'esm' });
   const path = join(repoDir, 'dist', 'examples', 'archive.js');
   mkdirSync(dirname(path), { recursive: true });
   // Another test may be running it.

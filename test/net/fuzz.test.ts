@@ -40,7 +40,7 @@ const message = fc.record({
 });
 
 t.test('messages arrive intact, however the stream is split', async (t) => {
-  await fc.assert(fc.asyncProperty(fc.array(message, { minLength: 1, maxLength: 8 }),
+  await fc.assert(fc.property(fc.array(message, { minLength: 1, maxLength: 8 }),
     fc.array(fc.integer({ min: 1, max: 700 }), { minLength: 1, maxLength: 30 }),
     async (messages, cuts) => {
       const { near, far } = await socketPair();
@@ -107,7 +107,7 @@ t.test('arbitrary input from an unknown peer does not break the server', async (
       bytes[28] = 0;
       return bytes;
     }));
-  await fc.assert(fc.asyncProperty(fc.array(junk, { minLength: 1, maxLength: 4 }),
+  await fc.assert(fc.property(fc.array(junk, { minLength: 1, maxLength: 4 }),
     async (pieces) => {
       const socket = await net.connectFrom({ addr: 2, port: 2 }, { addr: 1, port: 1 });
       socket.start({ data: () => undefined, closed: () => undefined });
@@ -122,7 +122,7 @@ t.test('arbitrary input from an unknown peer does not break the server', async (
 });
 
 t.test('payloads of the right length decode or fail with a scoutfs error', async (t) => {
-  fc.assert(fc.property(fc.integer({ min: 0, max: 19 }), fc.boolean(), fc.boolean(),
+  await fc.assert(fc.property(fc.integer({ min: 0, max: 19 }), fc.boolean(), fc.boolean(),
     fc.uint8Array({ minLength: 1100, maxLength: 1100 }), (cmd, fromClient, response, bytes) => {
       const codec = payloadCodec(cmd, fromClient, response, 0);
       if (codec === null) return;

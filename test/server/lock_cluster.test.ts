@@ -261,7 +261,7 @@ async function run(steps: readonly Step[]): Promise<string[]> {
 }
 
 t.test('no incompatible locks are held together, and no request starves', async (t) => {
-  await fc.assert(fc.asyncProperty(fc.array(step, { minLength: 20, maxLength: 120 }),
+  await fc.assert(fc.property(fc.array(step, { minLength: 20, maxLength: 120 }),
     async (steps) => {
       const faults = await run(steps);
       if (faults.length > 0) throw new Error(faults.join('; '));

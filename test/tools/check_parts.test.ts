@@ -4,7 +4,7 @@
  */
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import t from 'tap';
 import { checkVolume } from '../../host/tools/check.js';
 import { DataMap } from '../../host/tools/check/data_map.js';
@@ -68,7 +68,7 @@ t.test('srch entries', async (t) => {
 t.test('arbitrary entries survive encoding and decoding', async (t) => {
   const u64 = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n });
   const entry = fc.record({ hash: u64, ino: u64, id: u64 });
-  fc.assert(fc.property(fc.array(entry, { maxLength: 50 }), (entries) => {
+  await fc.assert(fc.property(fc.array(entry, { maxLength: 50 }), (entries) => {
     const block = new DataView(new ArrayBuffer(65536));
     const bytes = encodeEntries(entries);
     bytes.forEach((b, i) => { block.setUint8(112 + i, b); });
@@ -88,7 +88,7 @@ t.test('arbitrary entries survive encoding and decoding', async (t) => {
 t.test('the map of data blocks is a set', async (t) => {
   const TOTAL = 200000;
   const run = fc.tuple(fc.integer({ min: 64, max: TOTAL - 1 }), fc.integer({ min: 1, max: 90000 }));
-  fc.assert(fc.property(fc.array(run, { maxLength: 12 }), (runs) => {
+  await fc.assert(fc.property(fc.array(run, { maxLength: 12 }), (runs) => {
     const map = new DataMap(TOTAL, memory());
     const model = new Uint8Array(TOTAL);
     for (const [start, want] of runs) {
@@ -109,7 +109,7 @@ t.test('the map of data blocks is a set', async (t) => {
 
 t.test('the ledger reports unmatched entries', async (t) => {
   const side = fc.uniqueArray(fc.integer({ min: 0, max: 60 }), { maxLength: 60 });
-  fc.assert(fc.property(side, side, (plus, minus) => {
+  await fc.assert(fc.property(side, side, (plus, minus) => {
     const ledger = new Ledger(memory());
     const v = new DataView(new ArrayBuffer(12));
     const feed = (): void => {
@@ -133,7 +133,7 @@ t.test('the ledger reports unmatched entries', async (t) => {
 });
 
 t.test('the ledger cancels search entries in pairs', async (t) => {
-  fc.assert(fc.property(fc.nat(5), fc.boolean(), (entries, there) => {
+  await fc.assert(fc.property(fc.nat(5), fc.boolean(), (entries, there) => {
     const ledger = new Ledger(memory());
     const v = new DataView(new ArrayBuffer(24));
     const feed = (): void => {

@@ -24,7 +24,7 @@ const LIFE_MS = 3000;
 const MIB = 1 << 20;
 
 void t.test('the example passes the type check', (tt) => {
-  tt.equal(execFileSync(process.execPath, [join(repoDir, 'node_modules/typescript/bin/tsc'),
+  tt.equal(execFileSync(process.execPath, [join(repoDir, 'node_modules/@typescript/native/bin/tsc'),
     '-p', join(repoDir, 'examples')], { encoding: 'utf8' }), '');
   tt.end();
 });

@@ -74,7 +74,7 @@ function keyBytes(text: string): Buffer {
 }
 
 const RECIPIENT = keyBytes(RECOVERY_KEY.recipient);
-const jwk = (x: Buffer): crypto.JsonWebKey =>
+const jwk = (x: Buffer): crypto.webcrypto.JsonWebKey =>
   ({ kty: 'OKP', crv: 'X25519', x: x.toString('base64url') });
 const PRIVATE_KEY = crypto.createPrivateKey({ format: 'jwk',
   key: { ...jwk(RECIPIENT), d: keyBytes(RECOVERY_KEY.identity).toString('base64url') } });
