@@ -11,6 +11,7 @@
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
+import { NODE_MIN } from './node_min.js';
 
 const LOCK = 'package-lock.json';
 /** A change to one of these compiles all modules again. */
@@ -91,6 +92,12 @@ async function transpile(entryPoints) {
   const { build } = await import('esbuild');
   await build({ entryPoints, outbase: '.', outdir: 'dist', target: 'node26', sourcemap: true,
     sourcesContent: false, logLevel: 'warning' }).catch(() => process.exit(1));
+}
+
+// npm only warns of an older Node.
+if (parseInt(process.versions.node, 10) < NODE_MIN) {
+  console.error(`build: this is Node ${process.versions.node}; install Node ${NODE_MIN} or later`);
+  process.exit(1);
 }
 
 process.chdir(resolve(import.meta.dirname, '..'));

@@ -12,8 +12,9 @@ import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
+import { NODE_MIN } from './node_min.js';
 import { buildDeb } from './package/deb.js';
-import { ARCHITECTURES, nodeMin } from './package/metadata.js';
+import { ARCHITECTURES } from './package/metadata.js';
 import { supportWarning } from './package/node_support.js';
 import { buildRpm } from './package/rpm.js';
 import { stage } from './package/stage.js';
@@ -24,9 +25,9 @@ const FORMATS = { deb: { tool: 'dpkg-deb', build: buildDeb },
 
 /** The included Node runs the build, because it has to compile its own code cache. */
 function runWith(node, args) {
-  const version = /^v(\d+\.\d+)/.exec(spawnSync(node, ['--version']).stdout ?? '')?.[1] ?? '0';
-  if (version.localeCompare(nodeMin, 'en', { numeric: true }) < 0) {
-    throw new Error(`--node ${node} is not the executable of Node ${nodeMin} or later`);
+  const major = /^v(\d+)\./.exec(spawnSync(node, ['--version']).stdout ?? '')?.[1] ?? '0';
+  if (Number(major) < NODE_MIN) {
+    throw new Error(`--node ${node} is not the executable of Node ${NODE_MIN} or later`);
   }
   return spawnSync(node, [import.meta.filename, ...args], { stdio: 'inherit' }).status ?? 1;
 }

@@ -20,6 +20,7 @@ import { basename, join } from 'node:path';
 import { build } from 'esbuild';
 import ts from 'typescript';
 import { CACHE_SUFFIX, HEAD, TAIL, compile } from './code_cache.js';
+import { NODE_MIN } from './node_min.js';
 
 const HASH_DIGITS = 8;
 /** esbuild copies the exports of a built-in module for every importer. */
@@ -31,6 +32,13 @@ const START = `/** Runs a program of this directory; see scripts/precompile.js o
 const { readFileSync } = require('node:fs');
 const { createRequire } = require('node:module');
 const { Script } = require('node:vm');
+
+// An older Node would report only a syntax error.
+if (parseInt(process.versions.node, 10) < ${NODE_MIN}) {
+  console.error(\`scoutfs: \${process.execPath} is Node \${process.versions.node}; \`
+    + 'install Node ${NODE_MIN} or later, and run scoutfs with it');
+  process.exit(1);
+}
 
 function compiled(path) {
   try {

@@ -21,12 +21,9 @@ jobs:
       fail-fast: false
       matrix:
         group: [lint, quick, slow, mounted]
-        node: [20]
-        include:
-          - { group: lts, node: 26 }
     # .ci/run expects Debian and root. The tests mount file systems and create namespaces.
     container:
-      image: node:${{ matrix.node }}-bookworm
+      image: node:26-bookworm
       options: --privileged --init --volume /dev:/dev --volume /mnt:/scratch
     env:
       # The container's own file system is an overlay; the test volumes need a disk.
@@ -52,7 +49,7 @@ jobs:
       matrix:
         shard: [1, 2, 3, 4, 5, 6, 7, 8]
     container:
-      image: node:20-bookworm
+      image: node:26-bookworm
       options: --privileged --init --volume /dev:/dev --volume /mnt:/scratch
     env:
       TMPDIR: /scratch/tmp

@@ -4,8 +4,8 @@ import { join } from 'node:path';
 import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';
 import { pathsIn, run, write } from './files.js';
 import { lintianOverrides } from './lintian.js';
-import { ARCHITECTURES, DESCRIPTION, DOC_DIR, SCRIPTS, SUMMARY, nodeMin, pkg }
-  from './metadata.js';
+import { NODE_MIN } from '../node_min.js';
+import { ARCHITECTURES, DESCRIPTION, DOC_DIR, SCRIPTS, SUMMARY, pkg } from './metadata.js';
 
 /** The project has no mail address. The domain `invalid` is reserved for that case (RFC 2606). */
 const NO_ADDRESS = 'nobody@scoutfs.invalid';
@@ -49,7 +49,7 @@ Version: ${pkg.version}
 Architecture: ${arch}
 Maintainer: ${maintainer()}
 Installed-Size: ${sizeKib}
-Depends: libc6 (>= 2.28), libgcc-s1, libstdc++6, mount${node ? '' : `, nodejs (>= ${nodeMin})`}${
+Depends: libc6 (>= 2.28), libgcc-s1, libstdc++6, mount${node ? '' : `, nodejs (>= ${NODE_MIN})`}${
   node?.needsAtomic ? ', libatomic1' : ''}
 Recommends: ca-certificates, logrotate
 Suggests: fence-agents

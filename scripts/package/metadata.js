@@ -4,7 +4,6 @@ import { PACKAGED_ROOT } from '../../dist/host/cli/helper_files.js';
 import { INSTALLATIONS, INSTALLATIONS_SCRIPT } from '../../dist/host/env/os/installations.js';
 
 export const pkg = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'));
-export const nodeMin = pkg.engines.node.replace('>=', '');
 
 export const DOC_DIR = '/usr/share/doc/scoutfs';
 /** SELinux labels files in /usr/lib as libraries, which systemd cannot run as a service. */

@@ -1,7 +1,7 @@
 /** Which Node release lines get security fixes. Add a line when a package has passed with it. */
 
 /** The last day of support, from the Node.js release schedule. */
-const END_OF_LIFE = { 22: '2027-04-30', 24: '2028-04-30', 26: '2029-04-30' };
+const END_OF_LIFE = { 26: '2029-04-30' };
 
 /** @returns why a package should not include this Node, or null */
 export function supportWarning(version, now = new Date()) {

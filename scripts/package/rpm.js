@@ -1,7 +1,8 @@
 /** Builds the .rpm from the staged tree, and leaves that tree as it was. */
 import { join } from 'node:path';
 import { pathsIn, run, write } from './files.js';
-import { ARCHITECTURES, DESCRIPTION, SCRIPTS, SUMMARY, nodeMin, pkg } from './metadata.js';
+import { NODE_MIN } from '../node_min.js';
+import { ARCHITECTURES, DESCRIPTION, SCRIPTS, SUMMARY, pkg } from './metadata.js';
 
 export function buildRpm({ work, root, out, node, configs }) {
   const arch = ARCHITECTURES[process.arch].rpm;
@@ -26,7 +27,7 @@ Requires: libc.so.6(GLIBC_2.28)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()
   node?.needsAtomic ? ', libatomic.so.1()(64bit)' : ''}
 Requires(pre,preun,postun): coreutils, grep, sed
 ${node ? `Provides: bundled(nodejs) = ${process.versions.node}`
-    : `Requires: nodejs >= 1:${nodeMin}`}
+    : `Requires: nodejs >= 1:${NODE_MIN}`}
 Recommends: ca-certificates, logrotate
 
 %description

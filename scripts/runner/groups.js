@@ -24,15 +24,13 @@ const ROTATING_FILES = new Set(readIfExists('test/rotating-files.txt')?.match(/^
 /** A quick file that costs this much runs with `slow`, so that `npm test` keeps its budget. */
 const QUICK_FILE_CPU_S = 3.9;
 const LONG_TIMEOUT_S = 30_000;
-/** A short test ends before most optimized code pays off. V8's options differ between versions. */
-const OPTIMIZE_LATE = process.version.startsWith('v20.') ? ['--interrupt-budget=1000000'] : [];
 
 /**
  * With mount and network namespaces of their own, tests that run at the same time cannot take each
  * other's ports, and a namespace that one creates cannot hold another's mounts.
  */
 const SUITES = {
-  quick: { slots: SLOTS / 3, namespaces: [], options: OPTIMIZE_LATE },
+  quick: { slots: SLOTS / 3, namespaces: [] },
   slow: { slots: SLOTS / 2, namespaces: ['mount', 'net'] },
   // Each waits for half of its time, so that four of them keep two cores busy.
   mounted: { slots: SLOTS / 4, namespaces: ['mount', 'net'] },

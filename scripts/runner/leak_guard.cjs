@@ -1,6 +1,6 @@
 /**
- * Reports each FileHandle that becomes unreachable while it is open. From Node 25 on, that ends the
- * process at some later garbage collection (DEP0137). Node 20 only warns.
+ * Reports each FileHandle that becomes unreachable while it is open. That ends the process at some
+ * later garbage collection (DEP0137), which a short test may never reach.
  *
  * leaks.js loads a copy of this file into every Node process of a test. The report is a file beside
  * that copy, because tests ignore the output and the exit status of many processes.

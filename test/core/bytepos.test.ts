@@ -19,7 +19,7 @@ t.test('each value has one representation', (t) => {
   t.end();
 });
 
-t.test('arithmetic matches bigint', async (t) => {
+t.test('arithmetic matches bigint', async () => {
   const v = new DataView(new ArrayBuffer(8));
   await fc.assert(fc.property(anyPos, anyPos, (a, b) => {
     const [p, q] = [P.toPos(a), P.toPos(b)];

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { INSTALLATIONS } from '../../host/env/os/installations.js';
 import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
-import { LTS_NODE, buildPackage } from '../lib/packages.js';
+import { OTHER_NODE, buildPackage } from '../lib/packages.js';
 import { SingleHost, skipWithoutSingleHost, sparseDevices } from '../lib/single_host.js';
 
 const AGENT = 'scoutfs-archive@mnt-archive.service';
@@ -71,14 +71,13 @@ async function startReader(host: SingleHost): Promise<void> {
   await host.until('grep -w read /run/scoutfs/*/waiting_threads');
 }
 
-const skip = skipUnlessNightly() || (LTS_NODE === undefined && 'no SCOUTFS_TEST_NODE') ||
-  skipWithoutSingleHost() || skipWithout('pgbench') || skipWithout('smbd') ||
-  skipWithout('smbclient');
+const skip = skipUnlessNightly() || skipWithoutSingleHost() || skipWithout('pgbench') ||
+  skipWithout('smbd') || skipWithout('smbclient');
 
 t.test('a package upgrade under load', { skip }, async (t) => {
-  const node = execFileSync(LTS_NODE ?? '', ['--version'], { encoding: 'utf8' }).trim();
+  const node = execFileSync(OTHER_NODE, ['--version'], { encoding: 'utf8' }).trim();
   const host = new SingleHost(t);
-  buildPackage(join(host.machine.root, 'root/new'), 'deb', '--node', LTS_NODE ?? '');
+  buildPackage(join(host.machine.root, 'root/new'), 'deb', '--node', OTHER_NODE);
   await host.install();
   await startLoads(host);
   const pid = await host.run(`echo ${DAEMON}`);

@@ -7,8 +7,8 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { repoDir, tempDir } from './shared.js';
 
-/** The executable of the newest LTS release of Node. */
-export const LTS_NODE = process.env['SCOUTFS_TEST_NODE'];
+/** Another build of Node if `.ci/run` has installed one, and otherwise the running one. */
+export const OTHER_NODE = process.env['SCOUTFS_TEST_NODE'] || process.execPath;
 
 /** The .deb is not compressed, which saves most of the time. */
 export function runPackager(...args: string[]): SpawnSyncReturns<string> {

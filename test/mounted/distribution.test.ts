@@ -140,6 +140,6 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   t.strictSame(added(), ['/etc/logrotate.d/scoutfs.rpmsave'], 'and leaves only the edited file');
 
   const small = buildPackage(dir, 'deb', '--system-node');
-  t.match(output('dpkg-deb', '-f', small, 'Depends')[0], 'nodejs (>= 20.19)', '--system-node');
+  t.match(output('dpkg-deb', '-f', small, 'Depends')[0], 'nodejs (>= 26)', '--system-node');
   t.notOk(output('dpkg-deb', '-c', small).some((l) => l.endsWith('/scoutfs/node')), 'has no Node');
 });

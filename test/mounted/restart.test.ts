@@ -10,6 +10,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { OTHER_NODE } from '../lib/packages.js';
 import { restartFaults, startUser } from '../lib/restarts.js';
 import { programPath } from '../lib/shared.js';
 import { until } from '../lib/until.js';
@@ -60,10 +61,9 @@ t.test('applications see only a pause', HOW, async (t) => {
   await fails(/the old one continues: injected failure/, 'the fallback');
 
   const copy = `${arm('restore', 'copy')}.json`;
-  const otherNode = process.env['SCOUTFS_TEST_NODE'] || process.execPath;
-  const restarted = restartWith(otherNode);
+  const restarted = restartWith(OTHER_NODE);
   t.equal(restarted.status, 0, restarted.stdout + restarted.stderr);
-  t.equal(fs.readlinkSync(`/proc/${pid}/exe`), fs.realpathSync(otherNode));
+  t.equal(fs.readlinkSync(`/proc/${pid}/exe`), fs.realpathSync(OTHER_NODE));
   fs.copyFileSync(copy, process.env['SCOUTFS_SAVE_STATE'] ?? join(cluster.dir, 'state'));
 
   t.strictSame([node.pid, node.rid], [pid, rid]);

@@ -1,14 +1,14 @@
 /**
- * The mounted smoke test on the newest LTS release of Node. A .deb with that Node is installed on
- * a disposable host that cannot see the original, and serves a volume with a cluster key and an
- * encrypted archive. SCOUTFS_TEST_NODE names the Node; `.ci/run` sets it.
+ * The smoke test of a package that was built with `--node`. The .deb is installed on a disposable
+ * host that cannot see the original Node, and serves a volume with a cluster key and an encrypted
+ * archive.
  */
 import { execFileSync } from 'node:child_process';
 import { join } from 'node:path';
 import t from 'tap';
 import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
 import { skipWithout } from '../lib/mounted.js';
-import { LTS_NODE, runPackager } from '../lib/packages.js';
+import { OTHER_NODE, runPackager } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 const USE = `
@@ -77,10 +77,9 @@ t.test('the warning follows the release schedule', async (t) => {
     { supportWarning: (version: string, now: Date) => string | null };
   const on = (day: string, version: string): string | null =>
     supportWarning(version, new Date(day));
-  t.match(on('2026-12-30', '20.20.2'), /20\.20\.2, .*end of life.*--node .* 22 or 24 or 26$/);
-  t.match(on('2026-12-30', '25.1.0'), /end of life/);
-  t.equal(on('2027-04-30', '22.1.0'), null);
-  t.match(on('2027-05-01', '22.1.0'), /end of life.*Node 24 or 26$/);
+  t.equal(on('2029-04-30', '26.1.0'), null);
+  t.match(on('2029-05-01', '26.1.0'), /26\.1\.0, .*end of life.*--node .*a current LTS release$/);
+  t.match(on('2027-05-01', '27.1.0'), /is newer than.*Node 26$/);
   t.match(on('2040-01-01', '99.0.0'), /is newer than.*a current LTS release$/);
 });
 
@@ -91,15 +90,14 @@ t.test('--node must name a Node', { skip: skipWithout('dpkg-deb') }, async (t) =
   }
 });
 
-const skip = LTS_NODE === undefined ? 'no SCOUTFS_TEST_NODE' : skipWithoutHost() ||
-  skipWithout('dpkg-deb') || skipWithout('age-keygen') || skipWithout('strace');
+const skip = skipWithoutHost() || skipWithout('dpkg-deb') ||
+  skipWithout('age-keygen') || skipWithout('strace');
 
 t.test('a package with that Node', { skip }, async (t) => {
-  const { dir, remove } = tempDir('scoutfs-lts');
+  const { dir, remove } = tempDir('scoutfs-node');
   t.teardown(remove);
-  const node = LTS_NODE ?? '';
-  const version = execFileSync(node, ['--version'], { encoding: 'utf8' }).trim();
-  const built = runPackager('deb', '--out', dir, '--node', node);
+  const version = execFileSync(OTHER_NODE, ['--version'], { encoding: 'utf8' }).trim();
+  const built = runPackager('deb', '--out', dir, '--node', OTHER_NODE);
   t.strictSame([built.status, built.stderr], [0, ''], `Node ${version} causes no warning`);
   const { status, output } = runPage(block(`deb=${built.stdout}
 dpkg -i --no-triggers $deb
