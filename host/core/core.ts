@@ -196,8 +196,8 @@ export class Core {
    */
   deferStaleReads(wset: Ptr): () => void {
     assert(this.inDoubt === null, 'one commit at a time');
-    let resolve = (): void => undefined;
-    this.inDoubt = { wset, resolved: new Promise((go) => { resolve = go; }) };
+    const { promise: resolved, resolve }: PromiseWithResolvers<void> = Promise.withResolvers();
+    this.inDoubt = { wset, resolved };
     return () => {
       this.inDoubt = null;
       resolve();

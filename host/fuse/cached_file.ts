@@ -373,8 +373,7 @@ export class CachedFile {
 
   hold(kind: Hold['kind'], range: Range = { start: 0, end: 0 }): Hold {
     assert(kind !== 'store' || this.heldBy('store') === null, 'one STORE at a time');
-    let resolve = (): void => undefined;
-    const done = new Promise<void>((go) => { resolve = go; });
+    const { promise: done, resolve }: PromiseWithResolvers<void> = Promise.withResolvers();
     const hold: Hold = { start: range.start, end: range.end, kind, done, release: () => {
       this.holds = this.holds.filter((h) => h !== hold);
       resolve();

@@ -525,8 +525,7 @@ export class LockClient {
     const atMs = (clock.monotonicMs() - (this.revoked.get(lock) ?? 0)) % BARRIER_CYCLE_MS;
     const period = BARRIERS_MS.find(([fromMs, toMs]) => fromMs <= atMs && atMs < toMs);
     if (period === undefined) return false;
-    let resolve = (): void => undefined;
-    const lifted = new Promise<void>((go) => { resolve = go; });
+    const { promise: lifted, resolve }: PromiseWithResolvers<void> = Promise.withResolvers();
     const lift = (): void => {
       timer.cancel();
       lock.barrier = null;

@@ -155,15 +155,15 @@ export class ReadAhead {
   private fly(track: string, part: Ahead, user: number, plan: () => Promise<Need[]>): void {
     if (this.flights.size >= FLIGHTS_MAX) return;
 
-    let onAdmitted = (): void => undefined;
-    const started = new Promise<void>((resolve) => { onAdmitted = resolve; });
-    const options = { purpose: 'readAhead', user, onAdmitted } as const;
+    const admitted: PromiseWithResolvers<void> = Promise.withResolvers();
+    const options = { purpose: 'readAhead', user, onAdmitted: admitted.resolve } as const;
     const work = plan().then(async (needs) => {
       const results = needs.length === 0 ? [] : [...await this.stager.stage(needs, options)];
       return new Set(results.flatMap(([{ ino }, { outcome }]) => (outcome === 'done' ? ino : [])));
     }).finally(() => this.flights.delete(flight));
 
-    const flight: Flight = { ...part, track, started, staged: work.catch(() => new Set()) };
+    const flight: Flight = { ...part, track, started: admitted.promise,
+      staged: work.catch(() => new Set()) };
     this.flights.add(flight);
     this.run(work);
   }

@@ -83,16 +83,15 @@ export class FailoverLister {
   /** As `PartStore.list`. */
   list(archive: string, from = 0, options?: CallOptions): Promise<PartStore> {
     const extent = from > 0 ? 'newest' : 'whole';
-    let onCatalogue: () => void;
-    const hasCatalogue = new Promise<void>((resolve) => { onCatalogue = resolve; });
+    const hasCatalogue: PromiseWithResolvers<void> = Promise.withResolvers();
 
     const targets = this.listers.map((lister): Target => ({
       ...lister.target,
       async *list(...request) {
         const entries =
-          await lister.list(() => lister.target.list(...request), extent, hasCatalogue);
+          await lister.list(() => lister.target.list(...request), extent, hasCatalogue.promise);
         // A new target has an owner record before it has a part.
-        if (entries.some(({ key }) => parsePartKey(key) !== null)) onCatalogue();
+        if (entries.some(({ key }) => parsePartKey(key) !== null)) hasCatalogue.resolve();
         yield* entries;
       },
     }));

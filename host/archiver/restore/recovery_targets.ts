@@ -34,12 +34,11 @@ export interface TargetEffects {
 
 /** Reads the markers, but gives up the late ones once a target has named its archive. */
 function promptMarkers(targets: readonly Target[], clock: Clock): Promise<string | null>[] {
-  let onId: () => void;
-  const hasId = new Promise<void>((resolve) => { onId = resolve; });
+  const hasId: PromiseWithResolvers<void> = Promise.withResolvers();
 
   return targets.map(async (target) => {
     const marker = readMarker(target);
-    if (typeof await Promise.race([marker, hasId]) === 'string') onId();
+    if (typeof await Promise.race([marker, hasId.promise]) === 'string') hasId.resolve();
     return await withTimeout(clock, FAILOVER_MS, marker);
   });
 }

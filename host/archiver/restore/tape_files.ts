@@ -205,22 +205,21 @@ export class TapeFiles implements AsyncDisposable {
     const { d } = this;
     const known = this.open.get(nr);
     if (known !== undefined) return known;
-    let [onOpened, onArrived] = [] as
-      [((opened: Awaited<OpenFile['opened']>) => void)?, (() => void)?];
-    const arrived = new Promise<void>((resolve) => { onArrived = resolve; });
+    const opened = Promise.withResolvers<Awaited<OpenFile['opened']>>();
+    const arrived: PromiseWithResolvers<void> = Promise.withResolvers();
     const created = this.leafOf(entry).then((leaf) =>
       d.writer.createDeferred(level, leaf, async (file) => {
-        onOpened?.({ file, leaf });
-        await arrived;
+        opened.resolve({ file, leaf });
+        await arrived.promise;
         if (open.failure !== undefined) throw open.failure.error;
         await d.complete(file, leaf, open.fetched);
         return false;
       }));
-    void created.catch(() => undefined).then(() => onOpened?.(null));
+    void created.catch(() => undefined).then(() => { opened.resolve(null); });
     const open: OpenFile = {
-      opened: new Promise((resolve) => { onOpened = resolve; }), fetched: new Map(),
+      opened: opened.promise, fetched: new Map(),
       finish() {
-        onArrived?.();
+        arrived.resolve();
         return created;
       },
     };

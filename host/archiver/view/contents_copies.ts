@@ -122,8 +122,7 @@ export class CopyProbe {
   /** Checks the copies in turn, but starts the next check when one takes long. */
   private async firstReadable(pool: TargetPool, copies: readonly Copy[]): Promise<Verdict[]> {
     const checks: Promise<Verdict>[] = [];
-    let onReadable: (verdicts: Verdict[]) => void;
-    const readable = new Promise<Verdict[]>((resolve) => { onReadable = resolve; });
+    const { promise: readable, resolve: onReadable } = Promise.withResolvers<Verdict[]>();
 
     for (const copy of copies) {
       const check = this.check(pool.get(copy.target), copy).then((verdict) => {

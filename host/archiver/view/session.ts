@@ -35,17 +35,10 @@ export interface ViewSession {
   close(): void;
 }
 
-/** A promise with its two functions. */
-function settable(): { promise: Promise<void>; resolve(): void; reject(error: Error): void } {
-  let functions!: { resolve(): void; reject(error: Error): void };
-  const promise = new Promise<void>((resolve, reject) => { functions = { resolve, reject }; });
-  return { promise, ...functions };
-}
-
 export function serveView(device: FuseDevice, source: ViewSource, o: SessionOptions): ViewSession {
   const { clock, log } = o;
-  const ready = settable();
-  const ended = settable();
+  const ready: PromiseWithResolvers<void> = Promise.withResolvers();
+  const ended: PromiseWithResolvers<void> = Promise.withResolvers();
   const arrivalMs = new WeakMap<Request, number>();
 
   const fail = (message: string): void => {

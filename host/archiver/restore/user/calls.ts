@@ -118,7 +118,7 @@ export async function serveCalls<M extends Methods<M>>(frames: Frames, clock: Cl
       // Until a worker runs, unread frames would hide a disconnect from the agent.
       if (timer === null) beat();
       const { id, method, args } = decode(frame) as { id: number; method: keyof M; args: never[] };
-      new Promise((resolve) => { resolve(methods[method](...args)); })
+      Promise.try(() => methods[method](...args))
         .then((value) => ({ id, value }),
           (e: unknown) => ({ id, error: { errno: asScoutfsError(e).errno, message: reasonOf(e) } }))
         .then((reply) => frames.send(encode(reply)))
