@@ -118,8 +118,7 @@ export class MappedHoles {
   }
 
   noteFilled(ino: number, range: BlockRange, blocks: number): void {
-    const holes = this.holes.get(ino) ?? { blocks: 0, ranges: [] };
-    this.holes.set(ino, holes);
+    const holes = this.holes.getOrInsert(ino, { blocks: 0, ranges: [] });
     holes.blocks += blocks;
     this.blocks += blocks;
 

@@ -258,8 +258,7 @@ export class FileLockServer {
 
   /** The holder of the lock's owner in its file. `settle` must follow if it may stay empty. */
   private obtain(mount: Mount, lock: FileLock): Holder {
-    const file = this.files.get(fileKey(lock)) ?? new LockedFile();
-    this.files.set(fileKey(lock), file);
+    const file = this.files.getOrInsertComputed(fileKey(lock), () => new LockedFile());
     const owner = mount.owners.get(ownerKey(lock))
       ?? { mount, holders: new Map<LockedFile, Holder>(), waits: new Set<Wait>() };
     mount.owners.set(ownerKey(lock), owner);

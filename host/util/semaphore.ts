@@ -30,8 +30,7 @@ class FairQueue {
   private readonly users = new Map<number | string, { tasks: Queued[]; lastPlace: string }>();
 
   push(user: number | string, task: Queued, lastPlace: string): void {
-    const queue = this.users.get(user) ?? { tasks: [], lastPlace };
-    this.users.set(user, queue);
+    const queue = this.users.getOrInsert(user, { tasks: [], lastPlace });
     queue.tasks.push(task);
   }
 

@@ -227,8 +227,7 @@ export class Feed {
   }
 
   private track(name: string): TrackLog {
-    const log = this.tracks.get(name) ?? new TrackLog();
-    this.tracks.set(name, log);
+    const log = this.tracks.getOrInsertComputed(name, () => new TrackLog());
     return log;
   }
 

@@ -122,8 +122,7 @@ export class Reach {
 
   private check(ctx: Context, target: PooledTarget): void {
     const { name } = target;
-    const p = this.targets.get(name) ?? new Probes();
-    this.targets.set(name, p);
+    const p = this.targets.getOrInsertComputed(name, () => new Probes());
     const failsElsewhere = this.peers.some(({ unreached }) => unreached?.includes(name));
     const worksElsewhere = this.peers.some(({ reached }) => reached?.includes(name));
     if (p.verdict === 'reached' && !failsElsewhere) p.verdict = 'unknown';

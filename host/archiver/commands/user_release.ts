@@ -34,8 +34,7 @@ export class UserReleases {
   constructor(private readonly w: Workers) {}
 
   run(call: UserCall): Promise<BatchReply> {
-    const user = this.users.get(call.peer.uid) ?? { gate: new Gate(1), nextPartMs: 0 };
-    this.users.set(call.peer.uid, user);
+    const user = this.users.getOrInsert(call.peer.uid, { gate: new Gate(1), nextPartMs: 0 });
     return user.gate.run(() => this.releaseBatch(call, user));
   }
 

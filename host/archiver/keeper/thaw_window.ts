@@ -123,8 +123,7 @@ export class ThawWindow {
   }
 
   private usageOf(target: string): Usage {
-    const usage = this.usage.get(target) ?? new Usage();
-    this.usage.set(target, usage);
+    const usage = this.usage.getOrInsertComputed(target, () => new Usage());
     return usage;
   }
 

@@ -64,8 +64,7 @@ const recalls = new WeakMap<PooledTarget, { count: number; endMs: number }>();
 /** Runs a read that a process waits for. */
 export async function asRecall<T>(clock: Clock, target: PooledTarget, read: () => Promise<T>):
 Promise<T> {
-  const state = recalls.get(target) ?? { count: 0, endMs: 0 };
-  recalls.set(target, state);
+  const state = recalls.getOrInsert(target, { count: 0, endMs: 0 });
   state.count++;
   try {
     const result = await read();

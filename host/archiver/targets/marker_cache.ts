@@ -49,8 +49,7 @@ export class MarkerCache {
   /** Any change of the target in the policy needs a new check. */
   of(archiveId: string, spec: TargetSpec): MarkerCheck {
     const id = JSON.stringify([archiveId, spec]);
-    const check = this.checks.get(id) ?? new MarkerCheck(this.clock);
-    this.checks.set(id, check);
+    const check = this.checks.getOrInsertComputed(id, () => new MarkerCheck(this.clock));
     return check;
   }
 }

@@ -231,8 +231,7 @@ export class StallGuard {
 
   /** @throws StallError */
   private admit(kind: Kind, extraMs: number): { watch: StallWatch; succeeded: () => void } {
-    const breaker = this.breakers.get(kind) ?? new Breaker();
-    this.breakers.set(kind, breaker);
+    const breaker = this.breakers.getOrInsertComputed(kind, () => new Breaker());
     const isTrial = breaker.stalled.size > 0;
     const nowMs = this.clock.monotonicMs();
     const isGated = kind !== 'marker' && (kind === 'list' ? this.isOpen('marker') : this.isSilent);

@@ -194,8 +194,7 @@ export class Audience {
   }
 
   private limitsOf(listing: Listing, head: string): Promise<Limits> {
-    const cache = this.limits.get(listing) ?? new WeightedCache(1);
-    this.limits.set(listing, cache);
+    const cache = this.limits.getOrInsertComputed(listing, () => new WeightedCache(1));
 
     return cache.getOrCompute(head, async () => {
       const known = await this.live?.knownParts(head) ?? NO_KNOWN_PARTS;

@@ -85,8 +85,7 @@ export class DataCatalogue {
   }
 
   static of(listing: Listing): DataCatalogue {
-    const catalogue = this.byListing.get(listing) ?? new DataCatalogue(listing);
-    this.byListing.set(listing, catalogue);
+    const catalogue = this.byListing.getOrInsertComputed(listing, () => new DataCatalogue(listing));
     return catalogue;
   }
 

@@ -143,8 +143,7 @@ const isolations = new Map<string, Isolation>();
 
 /** The calls below `root`, which are those of `local` unless it is on a FUSE mount. */
 export function isolateFuse(root: string, local: DirectoryIo): DirectoryIo {
-  const isolation = isolations.get(root) ?? new Isolation(root);
-  isolations.set(root, isolation);
+  const isolation = isolations.getOrInsertComputed(root, () => new Isolation(root));
 
   const choose = async (): Promise<DirectoryIo> => await isolation.currentChild() ?? local;
   return {

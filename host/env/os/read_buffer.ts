@@ -119,8 +119,7 @@ export class ReadBuffers {
   /** The threads of a process take turns, so that a blocked process occupies one pool thread. */
   private async inTurn<T>(tid: number, inspect: () => Promise<T>): Promise<T> {
     const pid = statusField(readSafe(pidPath(tid, 'status')), 'Tgid');
-    const turn = this.turns.get(pid) ?? { gate: new Gate(1), users: 0 };
-    this.turns.set(pid, turn);
+    const turn = this.turns.getOrInsert(pid, { gate: new Gate(1), users: 0 });
     turn.users += 1;
     try {
       return await turn.gate.run(inspect);

@@ -59,8 +59,7 @@ export class Plan {
   }
 
   noteName(link: Link): void {
-    const known = this.names.get(link.ino) ?? [];
-    this.names.set(link.ino, known);
+    const known = this.names.getOrInsert(link.ino, []);
     if (!known.some((l) => l.dir === link.dir && l.pos === link.pos)) known.push(link);
   }
 }

@@ -89,8 +89,7 @@ function scanPages(trees: Trees, known: readonly SyncLogId[], isLater: (seq: num
       const index = ((pageHeader(id, page)?.pageNr ?? 0) - i) / BLOCK_PAGES;
       const isIntact = checkBlock(page, {}) === null;
       if (!Number.isInteger(index) || index >= LOG_BLOCKS_MAX || !(isKnown || isIntact)) continue;
-      const log = seen.get(nameOf(id)) ?? { id, blknos: [], isUnproven: !isKnown };
-      seen.set(nameOf(id), log);
+      const log = seen.getOrInsert(nameOf(id), { id, blknos: [], isUnproven: !isKnown });
       if (isIntact || log.blknos[index] === undefined) log.blknos[index] = blkno;
       log.isUnproven &&= i > 0;
       scanner.pinned.add(blkno);
