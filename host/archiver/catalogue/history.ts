@@ -617,8 +617,7 @@ export class History implements AsyncDisposable {
   }
 
   private async findRoot(): Promise<void> {
-    const roots: Span[] = [];
-    for await (const span of this.spansIn(0)) roots.push(span);
+    const roots = await Array.fromAsync(this.spansIn(0));
     if (roots.length === 0) return;
 
     roots.sort((a, b) => a.from - b.from || a.to - b.to);

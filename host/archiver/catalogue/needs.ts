@@ -73,9 +73,7 @@ export class Needs implements AsyncDisposable {
   /** In the order in which they were found. */
   async of(id: bigint): Promise<Need[]> {
     assert(this.containers.has(id), 'the catalogue was read for this container');
-    const needs: Need[] = [];
-    for await (const need of this.table.under(id)) needs.push(need);
-    return needs;
+    return await Array.fromAsync(this.table.under(id));
   }
 
   [Symbol.asyncDispose](): Promise<void> {

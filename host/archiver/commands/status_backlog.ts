@@ -61,8 +61,7 @@ export async function estimateBacklog<T>({ entries, positions }: IndexSample,
     const length = Math.min(wanted, ahead.length);
     const ranks = Array.from({ length }, (_, i) => Math.floor(i * ahead.length / length));
     const visits = mapAhead(ranks, parallel, (i) => results[i] ??= inspect(ahead[i] as Position));
-    const found: (T | null)[] = [];
-    for await (const file of visits) found.push(file);
+    const found = await Array.fromAsync(visits);
     if (wanted >= SAMPLES_MAX || isPrecise(found.map((file) => file !== null))) {
       return { files: found.filter((file) => file !== null),
         weight: entries * ahead.length / positions.length / length };

@@ -91,8 +91,7 @@ class Reader {
   }
 
   async read(length: number): Promise<Buffer> {
-    const pieces: Uint8Array[] = [];
-    for await (const piece of this.take(length)) pieces.push(piece);
+    const pieces = await Array.fromAsync(this.take(length));
     const bytes = Buffer.concat(pieces);
     pieces.forEach(recycle);
     return bytes;

@@ -394,9 +394,7 @@ export class Holdings {
   private async listed(target: string, prefix: string, id: bigint): Promise<Listed[]> {
     const listing = this.listings.get(`${target}:${prefix}`) ?? this.list(target, prefix);
     this.listings.set(`${target}:${prefix}`, listing);
-    const objects: Listed[] = [];
-    for await (const object of (await listing)?.under(id) ?? []) objects.push(object);
-    return objects;
+    return await Array.fromAsync((await listing)?.under(id) ?? []);
   }
 
   private async list(name: string, prefix: string): Promise<Listing | null> {

@@ -52,9 +52,7 @@ AsyncGenerator<R> {
 }
 
 export async function listed<T, R>(items: AsyncIterable<T>, fn: (item: T) => R): Promise<R[]> {
-  const list: R[] = [];
-  for await (const item of mapped(items, fn)) list.push(item);
-  return list;
+  return await Array.fromAsync(mapped(items, fn));
 }
 
 export function bytesOf(name: string): Buffer {

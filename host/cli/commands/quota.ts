@@ -59,8 +59,7 @@ function modify(name: string, description: string,
 }
 
 async function* sorted(rules: AsyncIterable<QuotaRule>): AsyncGenerator<QuotaRule> {
-  const all: QuotaRule[] = [];
-  for await (const rule of rules) all.push(rule);
+  const all = await Array.fromAsync(rules);
   yield* all.sort(byDecision);
 }
 

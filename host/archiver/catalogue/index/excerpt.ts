@@ -324,8 +324,7 @@ export class Excerpt implements AsyncDisposable {
   /** Another excerpt with further paths, but not their trees. Null if this one has them all. */
   async widened(more: () => AsyncIterable<Path>): Promise<Excerpt | null> {
     const { whole, o } = this;
-    const own: Path[] = [];
-    for await (const path of o.paths) own.push(path);
+    const own = await Array.fromAsync(o.paths);
     const root = treeOf(own, o.withTrees && o.depth === undefined);
 
     for await (const path of more()) {
