@@ -18,7 +18,6 @@ import type { Seconds } from '../core/seconds.js';
 import type { TimerHandle, WallTime } from '../env/clock.js';
 import type { LockMode, Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE } from '../mount/op.js';
-import { groupBy } from '../util/async.js';
 import type { FsContext } from './context.js';
 import { repeat } from './context.js';
 import type { Inodes } from './inode.js';
@@ -142,7 +141,7 @@ export class AccessTimes {
   }
 
   private async storeBatch(): Promise<void> {
-    const groups = groupBy(this.notes.keys(), (ino) => Math.floor(ino / LOCK_INODE_GROUP_NR));
+    const groups = Map.groupBy(this.notes.keys(), (ino) => Math.floor(ino / LOCK_INODE_GROUP_NR));
     for (const inos of groups.values()) {
       await this.storeGroup(inos);
       await this.d.cx.clock.sleep(0);

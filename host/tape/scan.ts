@@ -11,7 +11,6 @@
  */
 import * as fs from 'node:fs';
 import { TapeError } from '../env/tape.js';
-import { groupBy } from '../util/async.js';
 import { appendCached } from './append.js';
 import type { TapeConfig } from './config.js';
 import type { TapeContext } from './context.js';
@@ -137,7 +136,7 @@ class Scan {
   private async preferCopies(copies: Entry[]): Promise<void> {
     const { library, library: { ctx: { config, index, random } } } = this;
     if (library.changer === null) return;
-    for (const [id, group] of groupBy(copies, (copy) => copy.cartridge)) {
+    for (const [id, group] of Map.groupBy(copies, (copy) => copy.cartridge)) {
       const cartridge = this.state.cartridges.find((c) => c.id === id);
       if (cartridge?.problem !== null) continue;
       for (const copy of group.sort((a, b) => a.file - b.file)) {

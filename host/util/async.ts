@@ -55,16 +55,7 @@ AsyncGenerator<T[], void, undefined> {
   if (batch.length > 0) yield batch;
 }
 
-export function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K, T[]> {
-  const groups = new Map<K, T[]>();
-  for (const item of items) {
-    const key = keyOf(item);
-    const group = groups.get(key);
-    if (group === undefined) groups.set(key, [item]);
-    else group.push(item);
-  }
-  return groups;
-}
+export const groupBy = Map.groupBy.bind(Map);
 
 interface Waiter {
   admit: () => void;

@@ -12,7 +12,6 @@
  */
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, encodeJson } from '../../observe/archive/stored.js';
-import { groupBy } from '../../util/async.js';
 import type { JobQueue, Offer, Peers } from '../copy/job_queue.js';
 import { shareOf } from '../state/cursor.js';
 import { Stop } from '../stop.js';
@@ -156,7 +155,7 @@ export class JobBoard implements Peers {
   /** This agent starts with its oldest jobs, so it offers the newest. */
   private async publish(names: ReadonlySet<string>): Promise<void> {
     const { ctx, ctx: { state: { agentsFile } }, roster } = this;
-    for (const [queue, offers] of groupBy(this.offers, ([, offer]) => offer.queue)) {
+    for (const [queue, offers] of Map.groupBy(this.offers, ([, offer]) => offer.queue)) {
       let room = queue.sharedJobs - offers.filter(([, { published }]) =>
         published !== undefined && names.has(entryName('offer', published.job))).length;
       for (const [nr, offer] of offers.reverse()) {

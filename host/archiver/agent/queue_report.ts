@@ -3,7 +3,6 @@
  * its agent serves. Other hosts get it with a call. It never waits for a target.
  */
 import type { QueueEntry, QueueQuery, QueueState } from '../../observe/archive/queue.js';
-import { groupBy } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import type { WaitingThread } from '../volume/volume.js';
@@ -57,7 +56,7 @@ export async function reportQueue(ctx: Context, agent: QueueSources | null,
   const own = (await blockedOn(ctx, agent)).filter(({ user }) => uid === undefined || user === uid)
     .sort((a, b) => (b.waitedMs ?? 0) - (a.waitedMs ?? 0));
   // The readahead of one thread can be hundreds of waits.
-  const all = [...groupBy(own, (b) => [b.ino, b.op, b.user, b.thread?.tid].join()).values()]
+  const all = [...Map.groupBy(own, (b) => [b.ino, b.op, b.user, b.thread?.tid].join()).values()]
     .map(([oldest]) => oldest as Blocked);
   const [blocked, requested] = [all.slice(0, limit), new Set(inos.map(BigInt))];
   const states = agent && new QueueStates(ctx, agent.stager.fetcher.transfers,

@@ -4,7 +4,6 @@
  * Invariant: an estimate comes only from the measured rate of transfers of that file.
  */
 import type { QueueState } from '../../observe/archive/queue.js';
-import { groupBy } from '../../util/async.js';
 import type { StageResult } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import { parseObstacle } from '../store/fetch.js';
@@ -36,9 +35,9 @@ function obstacleOf(result: StageResult | undefined): QueueState | null {
 
 /** Processes come before requests, and users take turns except on tape. */
 function positionsOf(all: Iterable<Transfer>): Map<Transfer, number> {
-  const queues = groupBy([...all].filter(({ phase }) => phase === 'queued'), (t) => t.target);
+  const queues = Map.groupBy([...all].filter(({ phase }) => phase === 'queued'), (t) => t.target);
   return new Map([...queues].flatMap(([{ spec }, queue]) =>
-    [...groupBy(queue, ({ turn }) => (spec.sequential ? undefined : turn.user)).values()]
+    [...Map.groupBy(queue, ({ turn }) => (spec.sequential ? undefined : turn.user)).values()]
       .flatMap((own) => own.map((transfer, round) =>
         ({ transfer, rank: round + (transfer.turn.urgent === true ? 0 : queue.length) })))
       .sort((a, b) => a.rank - b.rank).map(({ transfer }, i) => [transfer, i + 1] as const)));
@@ -51,7 +50,7 @@ export class QueueStates {
   /** @param inos the files that `of` will be called for */
   constructor(private readonly ctx: Context, { all }: Transfers, inos: ReadonlySet<bigint>) {
     this.positions = positionsOf(all);
-    this.byIno = groupBy([...all].flatMap((transfer) => transfer.items
+    this.byIno = Map.groupBy([...all].flatMap((transfer) => transfer.items
       .filter(({ ino = 0n }) => inos.has(ino)).map((item) => ({ ...item, transfer }))),
     ({ ino }) => ino);
   }

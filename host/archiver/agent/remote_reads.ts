@@ -7,7 +7,7 @@
  */
 import type { Fields } from '../../observe/archive/stored.js';
 import { countOf, encodeJson, fieldsOf, listOf, u64Of } from '../../observe/archive/stored.js';
-import { forEachLimit, groupBy } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import { decodePurpose } from '../stage/purpose.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import { DONE } from '../stage/stage.js';
@@ -36,7 +36,7 @@ function itemOf(value: unknown): Item {
 
 /** Thousands of files can have the same result. */
 export function replyOf(all: readonly object[]): object {
-  const groups = [...groupBy(all, (result) => String(encodeJson(result))).values()];
+  const groups = [...Map.groupBy(all, (result) => String(encodeJson(result))).values()];
   const indexes = new Map(groups.flatMap((group, i) => group.map((result) => [result, i])));
   return { results: groups.map(([first]) => first), items: all.map((each) => indexes.get(each)) };
 }

@@ -10,7 +10,6 @@
  *
  * Invariant: all functions are pure.
  */
-import { groupBy } from '../../util/async.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Space } from '../volume/volume.js';
@@ -97,7 +96,7 @@ export function isSameRequest(a: Origin, b: Origin): boolean {
  */
 export function groupRequests<T extends Origin>(all: readonly T[]): (Origin & { members: T[] })[] {
   const groups: (Origin & { members: T[] })[] = [];
-  for (const [uid, own] of groupBy(all, (each) => each.uid)) {
+  for (const [uid, own] of Map.groupBy(all, (each) => each.uid)) {
     for (const each of own.sort((a, b) => a.sinceMs - b.sinceMs)) {
       const last = groups.at(-1);
       if (last !== undefined && isSameRequest(last, each)) last.members.push(each);

@@ -12,7 +12,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { backoffMs, forEachLimit, groupBy } from '../../util/async.js';
+import { backoffMs, forEachLimit } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import { FULL } from '../stage/room.js';
 import { ALL_SHARES, Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
@@ -219,7 +219,7 @@ export class Requests {
     const others = mayGather ? await tape.take(inos) : inos;
     await tape.startIfDue();
 
-    const byUser = groupBy(others, this.userOf);
+    const byUser = Map.groupBy(others, this.userOf);
     for (let batch; (batch = this.takeBatch(byUser)).length > 0;) {
       const work = this.stage(batch);
       await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
@@ -319,7 +319,7 @@ export class Requests {
   /** A batch has the files of several users, so that they are read from tape in one order. */
   private takeBatch(due: ReadonlyMap<number, bigint[]>): bigint[] {
     const { batchFiles } = this.ctx.tuning;
-    const staging = groupBy(this.staging, this.userOf);
+    const staging = Map.groupBy(this.staging, this.userOf);
     const share = BATCHES_MAX * batchFiles / new Set([...due.keys(), ...staging.keys()]).size;
     const ready =
       [...due].filter(([user, own]) => own.length > 0 && (staging.get(user)?.length ?? 0) < share);

@@ -10,7 +10,6 @@
  *   - an addition changes the end of no page but the last, so the pages can be written in
  *     ascending order and are the text of a set after each write
  */
-import { groupBy } from '../../util/async.js';
 import { lowerBound } from '../../util/lower_bound.js';
 import { InoSet } from './ino_set.js';
 
@@ -55,7 +54,7 @@ export function cutPages(inos: InoSet, pageChars: number,
 /** The members of `inos` by the page that they belong in. */
 function byPage(inos: InoSet, ends: readonly number[]): Map<number, number[]> {
   const limits = ends.slice(0, -1);
-  return groupBy(inos, (ino) => lowerBound(limits, (end) => end <= ino));
+  return Map.groupBy(inos, (ino) => lowerBound(limits, (end) => end <= ino));
 }
 
 /**

@@ -12,7 +12,6 @@
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import { joinSorted } from '../../util/join.js';
 import { lowerBound } from '../../util/lower_bound.js';
 import { SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
@@ -236,7 +235,7 @@ export class PathHistory {
   constructor(readonly parent: PathHistory | null, readonly spans: readonly Span[]) {
     this.last = spans.at(-1) as Span;
     this.name = Buffer.from(this.last.name, 'hex');
-    this.directories = [...groupBy(directorySpans(spans), (span) => span.directory)];
+    this.directories = [...Map.groupBy(directorySpans(spans), (span) => span.directory)];
   }
 
   /** @param part the index of one that has the path */

@@ -12,7 +12,6 @@
  *   - a file has at most one inode in each branch, so a restored copy is another file
  *   - inodes are joined only by a match that is unique on both sides.
  */
-import { groupBy } from '../../util/async.js';
 import { joinSorted } from '../../util/join.js';
 import type { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
@@ -111,7 +110,8 @@ function uniquePairs(files: Iterable<File>, inodes: Iterable<File>,
     const [file] = candidates;
     if (file && candidates.size === 1) pairs.push([file, inode]);
   }
-  return [...groupBy(pairs, ([file]) => file).values()].filter(({ length }) => length === 1).flat();
+  const byFile = Map.groupBy(pairs, ([file]) => file);
+  return [...byFile.values()].filter(({ length }) => length === 1).flat();
 }
 
 /** Removes and returns the versions that `inode` may not descend from, as after loading a dump. */
@@ -174,8 +174,8 @@ export function identify(sightings: readonly Sighting[],
   const found: Identities = { files: [], uncertain: [] };
   const abandoned: File[][] = [];
   const sorted = sightings.toSorted((a, b) => a.from - b.from);
-  for (const [branch, inBranch] of groupBy(sorted, (each) => each.branch)) {
-    const inodes = new Set(groupBy(inBranch, ({ ino }) => ino).values());
+  for (const [branch, inBranch] of Map.groupBy(sorted, (each) => each.branch)) {
+    const inodes = new Set(Map.groupBy(inBranch, ({ ino }) => ino).values());
     abandoned.push(addBranch(found, inodes, inBranch[0]?.chain ?? 0,
       (each) => volumes.has(branch) && volumes.get(each.branch) === volumes.get(branch)));
   }

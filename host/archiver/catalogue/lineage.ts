@@ -14,7 +14,6 @@
  *   - a repeated part has the id of the listed one, and a position of its own
  *   - a catalogue whose timelines do not overlap costs no read
  */
-import { groupBy } from '../../util/async.js';
 import type { PartHeader } from './part.js';
 import { numberOfId, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
@@ -77,7 +76,7 @@ export class Lineage {
   static async allTimelines(store: PartStore): Promise<Lineage> {
     const numberings: ListedPart[][] = [];
     const byTimeline = new Map<string, ListedPart[]>();
-    for (const own of groupBy(Lineage.eachOnce(store).parts, offsetOf).values()) {
+    for (const own of Map.groupBy(Lineage.eachOnce(store).parts, offsetOf).values()) {
       const parts = [...await repeatedAncestors(store, own, byTimeline), ...own];
       numberings.push(parts);
       for (const { id } of own) byTimeline.set(timelineOf(id), parts);

@@ -14,7 +14,6 @@
  *   - until two timelines overlap, a position equals the number. Archives of releases without
  *     timelines have no other positions.
  */
-import { groupBy } from '../../util/async.js';
 import type { PartName } from './part.js';
 import { timelineOf } from './part.js';
 
@@ -25,7 +24,7 @@ export interface PlacedPart extends PartName {
 
 /** The parts of each timeline. The current timeline is the last. */
 export function timelinesOf<P extends PartName>(parts: readonly P[]): P[][] {
-  const timelines = [...groupBy(parts, ({ id }) => timelineOf(id))];
+  const timelines = [...Map.groupBy(parts, ({ id }) => timelineOf(id))];
   return timelines.sort(([a], [b]) => (a < b ? -1 : 1)).map(([, each]) => each);
 }
 

@@ -13,7 +13,6 @@
  *   - a tip is open unless the tree includes it, or an administrator has discarded it
  *   - an archive that was never recovered and has no duplicate numbers costs no read
  */
-import { groupBy } from '../../util/async.js';
 import type { Origin } from '../state/origin.js';
 import { NO_ORIGIN } from '../state/origin.js';
 import type { PartHeader, PartName } from './part.js';
@@ -27,7 +26,7 @@ export function inHistoryOrder<P extends PartName>(parts: readonly P[]): P[] {
 }
 
 function byTimeline<P extends PartName>(parts: readonly P[]): Map<string, P[]> {
-  return groupBy(parts, ({ id }) => timelineOf(id));
+  return Map.groupBy(parts, ({ id }) => timelineOf(id));
 }
 
 /** The last of these parts in each timeline. */
@@ -109,7 +108,7 @@ export class Tips {
 
   /** Whether another part of its timeline has the same number. */
   hasTwin(id: string): boolean {
-    this.idsByPlace ??= groupBy(this.store.parts.map(({ id }) => id), placeOf);
+    this.idsByPlace ??= Map.groupBy(this.store.parts.map(({ id }) => id), placeOf);
     return this.idsByPlace.get(placeOf(id))?.some((other) => other !== id) ?? false;
   }
 
@@ -136,7 +135,7 @@ export class Tips {
     const ends: string[] = [];
     for (const [timeline, parts] of byTimeline(this.store.parts)) {
       const later = parts.filter(({ number }) => number > (from[timeline] ?? 0));
-      const groups = [...groupBy(later.map(({ id }) => id), numberOfId).values()];
+      const groups = [...Map.groupBy(later.map(({ id }) => id), numberOfId).values()];
       for (const [i, group] of groups.entries()) {
         const next = groups[i + 1] ?? [];
         if (group.length === 1 || next.length > 1) continue;

@@ -15,7 +15,6 @@
  */
 import type { StreamHash, UploadDigest } from '../../env/pipeline.js';
 import { Pipeline, recycle } from '../../env/pipeline.js';
-import { groupBy } from '../../util/async.js';
 import { iteratorOf } from '../targets/chunks.js';
 import type { Range } from '../targets/target.js';
 import { ChunkJoiner, checksumLine, isChecksumsPath, trailer } from './container.js';
@@ -291,9 +290,10 @@ Promise<Scan> {
 /** The members that may be each segment, with the bytes that are then missing before them. */
 function* matchesOf(scan: Scan, segments: readonly { at: number; sha256: string }[]):
 Generator<Scan['members'][number] & { shift: number }> {
-  const byHash = groupBy(scan.members, (member) => member.sha256);
+  const byHash = Map.groupBy(scan.members, (member) => member.sha256);
   const byOffset = new Map(scan.members.map((member) => [member.offset, member]));
-  for (const [sha256, same] of groupBy(segments.toSorted((a, b) => a.at - b.at), (s) => s.sha256)) {
+  const sorted = segments.toSorted((a, b) => a.at - b.at);
+  for (const [sha256, same] of Map.groupBy(sorted, (s) => s.sha256)) {
     const members = byHash.get(sha256) ?? [];
     for (const [i, { at }] of same.entries()) {
       // An unchanged object has it at the same offset, and a repacked one in the same order.

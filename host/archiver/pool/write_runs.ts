@@ -13,7 +13,7 @@
  *   - a caller holds no slot while it waits for its read-back
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
-import { forEachLimit, groupBy } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import type { Features } from '../targets/features.js';
@@ -138,7 +138,7 @@ export class WriteRuns<Slot> {
     const positions = await this.d.locate(run.map(({ key }) => key));
     const at = ({ key }: Entry<Slot>): string => positions.get(key) ?? '';
     run.sort((a, b) => Number(at(a) > at(b)) - Number(at(a) < at(b)));
-    const media = [...groupBy(run, (entry) => at(entry).split(' ')[0]).values()];
+    const media = [...Map.groupBy(run, (entry) => at(entry).split(' ')[0]).values()];
     // After a failed lookup, a sample could miss a whole medium and its drive.
     const share = this.d.features().locateAll && positions.size < run.length ? 1 : this.d.share;
     const samples = media.map((all) => all.splice(-Math.ceil(all.length * share)));

@@ -3,7 +3,6 @@
  */
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import type { Account, Limit, Resource, Usage } from '../state/quota_accounts.js';
 import { ACCOUNT_KINDS, RESOURCES, accountKey, limitOf, ruleOf } from '../state/quota_accounts.js';
 import type { MountedVolume } from '../volume/mounted_volume.js';
@@ -54,7 +53,7 @@ export interface QuotaFigures {
 /** Users, groups and projects; within each kind the largest usage first, or the lowest id. */
 export function rowsOf({ limits, usage }: QuotaFigures, only: Account | null, sort: SortKey):
 QuotaRow[] {
-  const byAccount = groupBy(limits, accountKey);
+  const byAccount = Map.groupBy(limits, accountKey);
   const accounts = only !== null ? [only]
     : [...new Map([...usage.values(), ...limits].map((a) => [accountKey(a), a])).values()];
   return ACCOUNT_KINDS.flatMap((kind) => {

@@ -14,7 +14,7 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { Gate, groupBy } from '../../util/async.js';
+import { Gate } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import { componentsOf } from '../catalogue/ledger_lines.js';
@@ -181,7 +181,7 @@ export class Holdings {
   /** Looks harder for the segments that are not `reachable`. It may read parts and objects. */
   async examine(records: readonly Pick<FileRecord, 'segments'>[]): Promise<void> {
     const open = new Map<Container, Segment[]>();
-    const all = groupBy(records.flatMap((record) => record.segments), (s) => s.container);
+    const all = Map.groupBy(records.flatMap((record) => record.segments), (s) => s.container);
     for (const [id, segments] of all) {
       if (await this.isConfirmed(segments)) continue;
       const c = await this.container(id);

@@ -23,7 +23,6 @@
  */
 import { createHash } from 'node:crypto';
 import { assert } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import { decoded } from '../catalogue/earlier.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -73,7 +72,7 @@ export interface Overlap {
 
 export function overlapsOf(parts: readonly ListedPart[]): Overlap[] {
   const own = parts.filter(({ isRepeated }) => isRepeated !== true);
-  return [...groupBy(own, offsetOf)].map(([offset, [first]]) => {
+  return [...Map.groupBy(own, offsetOf)].map(([offset, [first]]) => {
     const abandoned = own.find(({ number }) => number >= (first?.number ?? 0));
     const isEarlier = abandoned !== undefined && abandoned.position < offset;
     return { offset, abandonedFrom: isEarlier ? abandoned.position : Infinity };

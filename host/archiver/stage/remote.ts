@@ -9,7 +9,7 @@
  */
 import { listOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, groupBy } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { isFatal } from '../stop.js';
 import type { Request } from '../store/caller.js';
@@ -98,7 +98,7 @@ export class Remote {
       const [copy] = this.fetcher.ordered(await ledgers.get(id).catch(() => null));
       firsts.set(id, lacking.find(({ name }) => name === copy?.target));
     });
-    return groupBy(items, ({ segment }) => firsts.get(segment.container));
+    return Map.groupBy(items, ({ segment }) => firsts.get(segment.container));
   }
 
   /** An agent that cannot write may still read, so it only comes later. */

@@ -12,7 +12,7 @@
  */
 import { hash } from 'node:crypto';
 import type { Clock } from '../../env/clock.js';
-import { forEachLimit, groupBy, inBatches, mapAhead } from '../../util/async.js';
+import { forEachLimit, inBatches, mapAhead } from '../../util/async.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
 import type { PooledTarget, TargetPool } from '../pool/target_pool.js';
@@ -149,7 +149,7 @@ export class TapeOrder implements AsyncDisposable {
   private async locate(): Promise<Map<PooledTarget, Set<string>>> {
     const media = new Map<PooledTarget, Set<string>>();
     for await (const batch of inBatches(this.distinctObjects(), LOCATE_KEYS)) {
-      for (const [target, some] of groupBy(batch, (o) => this.d.targets.get(o.target))) {
+      for (const [target, some] of Map.groupBy(batch, (o) => this.d.targets.get(o.target))) {
         this.d.stop.check();
         const known = await target.locateAll(some.map(({ key }) => key));
         for (const { key } of some) {

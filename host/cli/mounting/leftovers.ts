@@ -17,7 +17,6 @@ import { listMounts } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import type { Job } from '../../env/os/systemd.js';
 import { unitProperty } from '../../env/os/systemd.js';
-import { groupBy } from '../../util/async.js';
 import { isQueuedToStop } from './stop_jobs.js';
 
 const INIT_PID = 1;
@@ -41,7 +40,7 @@ export async function abandonedUnits(jobs: readonly Job[]): Promise<Set<string>>
   // In a container without a cgroup namespace, all processes seem to be in one unit of its host.
   if (unitOfProcess(process.pid) !== SHUTDOWN_UNIT) return abandoned;
 
-  for (const [unit, pids] of groupBy(processes(), unitOfProcess)) {
+  for (const [unit, pids] of Map.groupBy(processes(), unitOfProcess)) {
     if (!/\.(service|scope)$/.test(unit) || isQueuedToStop(jobs, unit)) continue;
 
     // The scope of a container that outlives its engine stays active.

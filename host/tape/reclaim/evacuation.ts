@@ -10,7 +10,6 @@
  *   - the index names the original until the copy has been read back
  */
 import * as fs from 'node:fs';
-import { groupBy } from '../../util/async.js';
 import type { Appender } from '../append.js';
 import { JOURNAL_DELETIONS_MAX, openAppender, writable } from '../append.js';
 import { liveOn } from '../cartridges.js';
@@ -143,7 +142,7 @@ export class Evacuation {
       const batch: Batch = { objects: new Map(), tail: spool.next(), bytesMax };
       await this.turns.run(source.name, (library) => this.readNext(library, batch));
       if (batch.objects.size === 0) continue;
-      for (const [id, copies] of groupBy(await this.write(batch), (copy) => copy.cartridge)) {
+      for (const [id, copies] of Map.groupBy(await this.write(batch), (copy) => copy.cartridge)) {
         await this.readBack(id, copies, spool.next(), (copy, error) => {
           if (error !== null) {
             throw new Failure('missing', `the new copy of ${error}; repeat the reclaim`);
@@ -273,7 +272,7 @@ export class Evacuation {
   private async checkDuplicates(spool: Spool): Promise<void> {
     const unverified = (): typeof this.duplicates => this.duplicates
       .filter(({ copy }) => !isSamePlace(this.verified.get(copy.key) ?? null, copy));
-    for (const [id, copies] of groupBy(unverified().map((d) => d.copy), (c) => c.cartridge)) {
+    for (const [id, copies] of Map.groupBy(unverified().map((d) => d.copy), (c) => c.cartridge)) {
       if (this.ctx.index.load().cartridges.find((c) => c.id === id)?.problem !== null) continue;
       await this.readBack(id, copies, spool).catch((e: unknown) => {
         if (!(e instanceof Failure) || e.kind === 'down') throw e;

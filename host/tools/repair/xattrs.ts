@@ -6,7 +6,6 @@ import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
 import { xattrParts } from '../../core/xattr_parts.js';
 import { assert } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import { viewOf } from '../../util/bytes.js';
 import { hasValidNamespace, tagProblem } from '../check/xattr.js';
 import { isFirstPart, xattrOf } from './inode.js';
@@ -51,7 +50,7 @@ export function valueOfParts(parts: readonly Stored[]): Buffer {
 
 export function groupXattrs(items: readonly Stored[], fmtVers: number):
     { valid: Xattrs; invalid: Stored[] } {
-  const groups = groupBy(items, ({ id }) => id.slice(0, -1));
+  const groups = Map.groupBy(items, ({ id }) => id.slice(0, -1));
   const [valid, invalid] = [new Map<string, Stored[]>(), [] as Stored[]];
   for (const parts of [...groups.values()].reverse()) {
     const name = validName(parts, fmtVers);

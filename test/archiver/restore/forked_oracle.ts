@@ -2,7 +2,6 @@
  * What the manual promises for the histories of a `ForkedSite`, computed from what it has written:
  * docs/reference/archive-ownership.md, user-restore.md and archive-purge.md.
  */
-import { groupBy } from '../../../host/util/async.js';
 import type { ForkedSite, Moment, Version } from './forked_site.js';
 
 /** A version under its path. `index` is that of its moment in `historyOf`. */
@@ -79,7 +78,7 @@ function filesOf(site: ForkedSite): File[] {
   const recoveredAt = recoveryIndex(site);
   const fileOf = (states: Seen[]): File => ({ states, last: states.at(-1) as Seen });
 
-  return [...groupBy(allSeen(site), ({ fileId }) => fileId).values()].flatMap((states) => {
+  return [...Map.groupBy(allSeen(site), ({ fileId }) => fileId).values()].flatMap((states) => {
     const after = states.filter(({ index }) => index >= recoveredAt);
     const abandoned = states.filter(({ index, text }) => index >= site.shared.length &&
       index < recoveredAt && !after.some((each) => each.text === text));

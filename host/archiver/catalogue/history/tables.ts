@@ -11,7 +11,7 @@
  */
 import type { Clock } from '../../../env/clock.js';
 import type { Scratch } from '../../../env/scratch.js';
-import { forEachLimit, groupBy, mapAhead, withTimeout } from '../../../util/async.js';
+import { forEachLimit, mapAhead, withTimeout } from '../../../util/async.js';
 import { FAILOVER_MS } from '../failover_lister.js';
 import { BlockCache } from '../index/block_cache.js';
 import type { ListedTable } from '../index/listing.js';
@@ -277,7 +277,7 @@ export class Tables implements AsyncDisposable {
   /** Each listing can add a table, and each table costs every scan a search. */
   private async mergeLocal(reader: Reader, store: PartStore, check: Check): Promise<void> {
     const local = this.sharesIn(store).filter(({ table }) => this.local.has(table));
-    for (const shares of groupBy(local, tierOf).values()) {
+    for (const shares of Map.groupBy(local, tierOf).values()) {
       if (shares.length < MERGE_WIDTH) continue;
       await this.addLocal(reader, (writer) => mergeShares(store.archive, shares, writer, check));
     }

@@ -19,7 +19,6 @@
 import type { Scratch } from '../../../env/scratch.js';
 import { isOlder } from '../../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
-import { groupBy } from '../../../util/async.js';
 import { isFatal } from '../../stop.js';
 import type { Catalogue } from '../catalogue.js';
 import { numberOfId } from '../part.js';
@@ -223,7 +222,7 @@ class Pass {
   /** The inputs of a merge from a size class below `finalBytes` that has enough tables. */
   private fullClass(shares: readonly Share[], finalBytes: number): Share[] {
     const { mergeTables } = this.limits;
-    const classes = groupBy(shares, ({ parts }) =>
+    const classes = Map.groupBy(shares, ({ parts }) =>
       Math.floor(Math.log(bytesOf(parts.values()) / finalBytes) / Math.log(mergeTables)));
     const [, due = []] = [...classes].find(([n, all]) => n < 0 && all.length >= mergeTables) ?? [];
     const inputs: Share[] = [];

@@ -9,7 +9,6 @@
  *     tables and parts agree on which tables are redundant
  */
 import { asScoutfsError } from '../../../observe/errors.js';
-import { groupBy } from '../../../util/async.js';
 import { collect, failureOf } from '../../targets/target.js';
 import type { ListedObject, PartStore } from '../part_store.js';
 import type { Share } from './records.js';
@@ -27,7 +26,8 @@ export function listedTables(store: PartStore): ListedTable[] {
     const pointer = parseTableKey(replica.key);
     return pointer === null ? [] : { pointer, replica };
   });
-  return [...groupBy(objects, ({ pointer }) => JSON.stringify(pointer)).values()].map((group) => ({
+  const byPointer = Map.groupBy(objects, ({ pointer }) => JSON.stringify(pointer));
+  return [...byPointer.values()].map((group) => ({
     pointer: group[0]?.pointer as Pointer, replicas: group.map(({ replica }) => replica),
   }));
 }

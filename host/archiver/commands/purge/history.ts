@@ -17,7 +17,6 @@
 import { hash } from 'node:crypto';
 import type { Scratch } from '../../../env/scratch.js';
 import { errnoError } from '../../../observe/errors.js';
-import { groupBy } from '../../../util/async.js';
 import { U64Set } from '../../../util/u64_set.js';
 import type { Identities, Sighting } from '../../catalogue/identity.js';
 import {
@@ -187,7 +186,8 @@ export class PurgeHistory implements AsyncDisposable {
       if ('formerTarget' in entry) formerTargets.add(entry.formerTarget);
       else claims.push(await this.mayBeReplaced(entry) ? { ...entry, fate: 'moved' } : entry);
     }
-    return { members: [...groupBy(claims, ({ at }) => at).values()].map(decide), formerTargets };
+    const byOffset = Map.groupBy(claims, ({ at }) => at);
+    return { members: [...byOffset.values()].map(decide), formerTargets };
   }
 
   /** Of a member that the catalogue does not list, according to its tar header. */

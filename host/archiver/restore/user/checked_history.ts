@@ -10,7 +10,6 @@
  *   - the result depends on no path, so reporting it reveals nothing about hidden files
  */
 import { errnoError } from '../../../observe/errors.js';
-import { groupBy } from '../../../util/async.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import type { Lineage } from '../../catalogue/lineage.js';
@@ -117,9 +116,9 @@ type Gap = Pick<ListedPart, 'number' | 'position'>;
 /** Timelines with overlapping numbers are examined separately. */
 async function findGaps({ store, parts }: Lineage, links: readonly Link[],
   corrupt: readonly ListedPart[], known: KnownParts): Promise<Gap[]> {
-  const numberings = [...groupBy(parts, offsetOf)];
-  const linksByOffset = groupBy(links, ({ listed }) => offsetOf(listed));
-  const corruptByOffset = groupBy(corrupt, offsetOf);
+  const numberings = [...Map.groupBy(parts, offsetOf)];
+  const linksByOffset = Map.groupBy(links, ({ listed }) => offsetOf(listed));
+  const corruptByOffset = Map.groupBy(corrupt, offsetOf);
   const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
 
   const found: Gap[] = [];

@@ -6,7 +6,6 @@
  * are in memory together.
  */
 import { hash } from 'node:crypto';
-import { groupBy } from '../../../util/async.js';
 import type { Sighting } from '../../catalogue/identity.js';
 import { byCrtime, identify } from '../../catalogue/identity.js';
 import type { SpillTable } from '../../spill/spill_table.js';
@@ -61,7 +60,7 @@ function* withSuccessors(lives: TracedLife[], isWholeGroup: boolean): Generator<
   const same = isWholeGroup ? nextOfSameFile(lives) : null;
   const named = lives.flatMap(({ life: { ino, chain, first }, traces }) =>
     pathsOf(traces).map((path) => ({ path, id: { ino, chain, first } })));
-  const byPath = groupBy(named, ({ path }) => path);
+  const byPath = Map.groupBy(named, ({ path }) => path);
 
   for (const { life } of lives) {
     // From the first later chain with a match, and its own chain: a roll-forward replaces files.
@@ -79,7 +78,7 @@ function* withSuccessors(lives: TracedLife[], isWholeGroup: boolean): Generator<
 async function addByPath(byPath: SpillTable, line: string): Promise<void> {
   const start = line.indexOf('{');
   const { life, traces } = JSON.parse(line.slice(start)) as TracedLife;
-  const tracesByPath = groupBy(traces, ({ path }) => path);
+  const tracesByPath = Map.groupBy(traces, ({ path }) => path);
   const lastPaths = new Set(life.paths);
   const paths = new Set([...tracesByPath.keys(), ...lastPaths]);
 
