@@ -12,6 +12,7 @@ import { heightFor } from '../../host/tools/check/srch.js';
 import { Ledger } from '../../host/tools/check/ledger.js';
 import { MemoryBudget } from '../../host/tools/check/memory.js';
 import { decodeLeaf } from '../../host/tools/check/srchblock.js';
+import { part } from '../../host/tools/check/walk.js';
 import { parseNumber, parseTags } from '../../host/tools/check/xattr.js';
 import { XattrTotlVal } from '../../host/core/format.js';
 import { openDevice } from '../../host/env/device.js';
@@ -22,6 +23,14 @@ import { skipWithoutZstd, tempDir, unpackFixture, vectors } from '../lib/shared.
 
 const MEMORY_BYTES = 64 << 20;
 const memory = (): MemoryBudget => new MemoryBudget(MEMORY_BYTES);
+
+t.test('a failed allocation ends the check, and is not reported as damage', async (t) => {
+  const bytes = Number.MAX_SAFE_INTEGER;
+  const unusedContext = {} as Parameters<typeof part>[0];
+  for (const allocate of [() => new Uint8Array(bytes), () => Buffer.allocUnsafe(bytes)]) {
+    t.throws(() => part(unusedContext, 'the items', allocate), { code: 'CHECK_MEMORY' });
+  }
+});
 
 t.test('tags and numbers', async (t) => {
   const v = vectors('fs-vectors.json') as {

@@ -28,8 +28,8 @@ import { checkSrch } from './srch.js';
 
 /** Ledger ids of the super block's allocators; those of log trees follow. */
 const FIRST_LOG_ALLOC_ID = 4;
-/** V8's messages for a failed allocation and for a full Map or Set. */
-const OUT_OF_MEMORY = /allocation failed|could not allocate|maximum size exceeded/;
+/** The messages of V8 and Node for a failed allocation and for a full Map or Set. */
+const OUT_OF_MEMORY = /allocation failed|(could not|Failed to) allocate|maximum size exceeded/;
 
 export interface WalkOptions {
   /** Without one, nothing is reported, and blocks are only checked as far as reading them needs. */
