@@ -51,8 +51,8 @@ const SLICE_BYTES = 256 * 1024;
 /** Below the idle limit of common servers, so that they rarely close a connection as it is used. */
 const IDLE_MS = 4000;
 /**
- * How long each address of a host but the last has to connect. Node's default, the minimum here, is
- * below the round trip to a distant server. An address that drops packets costs this much time.
+ * How long each address of a host but the last has to connect. Node's default can be below the
+ * round trip to a distant server. An address that drops packets costs this much time.
  */
 const ADDRESS_MS_MAX = 3000;
 const ADDRESS_MS_MIN = 250;

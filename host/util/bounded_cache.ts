@@ -3,6 +3,8 @@
  *
  * A new key empties a full cache. Its users scan in order, so tracking the least recently used
  * entry would slow every hit and save few misses.
+ *
+ * Use `getOrCompute`: the inherited `getOrInsert` and `getOrInsertComputed` bypass the limit.
  */
 export class BoundedCache<K, V> extends Map<K, V> {
   constructor(private readonly entriesMax: number) {

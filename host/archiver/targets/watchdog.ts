@@ -1,8 +1,8 @@
 /**
  * Bounds the time that a target waits for one call, and fails all waiting calls on close.
  *
- * Invariant: a result that arrives after its caller has given up is closed if it can be. From
- * Node 25 on, a file handle that is left to the garbage collector ends the process.
+ * Invariant: a result that arrives after its caller has given up is closed if it can be. A file
+ * handle that is left to the garbage collector ends the process.
  */
 import type { Clock } from '../../env/clock.js';
 import { TargetError } from './target.js';
