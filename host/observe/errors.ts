@@ -93,6 +93,9 @@ export function publicError(errno: ErrnoName, message: string, code: string = er
 /** Converts any thrown value. Node's system errors keep their errno; anything else is EIO. */
 export function asScoutfsError(e: unknown): ScoutfsError {
   if (e instanceof ScoutfsError) return e;
+  // A disposal has failed after an error, which is the cause.
+  if (e instanceof SuppressedError) return asScoutfsError(e.suppressed);
+
   const { code, errno: nr, syscall } = (e ?? {}) as Partial<NodeJS.ErrnoException>;
   // libuv renames some errnos (ENOTSUP) and has no name for others, but keeps the number.
   const byNumber = syscall === undefined || nr === undefined ? undefined : NAME_OF.get(-nr);

@@ -4,7 +4,7 @@
 import { constants } from 'node:os';
 import koffi from 'koffi';
 import t from 'tap';
-import { ERRNO, asScoutfsError, errnoName } from '../../host/observe/errors.js';
+import { ERRNO, asScoutfsError, errnoError, errnoName } from '../../host/observe/errors.js';
 import { strerror } from '../../host/observe/strerror.js';
 
 t.test('the table agrees with Node and the C library', async (t) => {
@@ -31,4 +31,14 @@ t.test('errors from Node', async (t) => {
   t.strictSame(converted({ code: 'Z_DATA_ERROR', errno: -3 }), ['Z_DATA_ERROR', 'EIO'],
     'zlib has its own numbers');
   t.strictSame(converted({}), ['EIO', 'EIO']);
+});
+
+void t.test('a failing disposal does not hide the first error', async (t) => {
+  const first = errnoError('ENOSPC');
+  const work = async (): Promise<void> => {
+    await using file = { [Symbol.asyncDispose]: () => Promise.reject(errnoError('EBADF')) };
+    t.ok(file);
+    throw first;
+  };
+  t.equal(await work().catch(asScoutfsError), first);
 });
