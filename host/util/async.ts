@@ -55,8 +55,6 @@ AsyncGenerator<T[], void, undefined> {
   if (batch.length > 0) yield batch;
 }
 
-export const groupBy = Map.groupBy.bind(Map);
-
 interface Waiter {
   admit: () => void;
   next: Waiter | null;

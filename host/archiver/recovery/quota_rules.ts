@@ -12,7 +12,6 @@
 import type { QuotaRule } from '../../api/quota.js';
 import { parseQuotaRule, quotaRuleText } from '../../api/quota.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { decodeFormat, ownerRecords } from '../catalogue/owner_record.js';
 import { ruleTexts } from '../catalogue/quota_record.js';
@@ -80,7 +79,7 @@ async function deleteWithCopy(volume: Volume, rule: QuotaRule): Promise<void> {
 
 /** Applies the changes that raise or remove a limit. The old limits could refuse the files. */
 export async function raiseLimits(volume: Volume, { add, remove }: RuleChanges): Promise<void> {
-  const added = groupBy(add, withoutLimit);
+  const added = Map.groupBy(add, withoutLimit);
 
   for (const text of remove) {
     const old = parseQuotaRule(text);
