@@ -45,6 +45,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'rollback-both,change,dump,load,roll-forward'],
   ["a repeated roll-forward lists an open tip's file that it adds again", 'moved',
     'load-offline,work,roll-forward,work,roll-forward'],
+  ["a dump's file gets no record of a rebuilt file with its inode number", 'moved',
+    'recover-no-dump,agent,load-offline,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

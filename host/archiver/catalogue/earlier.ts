@@ -9,7 +9,8 @@
  * Invariants
  *   - lines are offered newest first, but those that match only by path come after all others:
  *     after a directory rename, the path has belonged to an unrelated file
- *   - inode numbers are reused after a rebuild, so one identifies an inode only with its crtime
+ *   - a rebuild can reuse inode numbers, so one identifies an inode only with its crtime. Files
+ *     that were created together share that too, so the data_seq must not contradict it
  *   - each part has the ancestors of its files, so no part depends on another one
  */
 import { crc32c } from '../../core/crc32c.js';
@@ -35,7 +36,8 @@ const DEFERRED_MAX = 8;
 
 /** A file whose earlier states are wanted. */
 export interface Wanted {
-  inode: Pick<InodeLine, 'ino' | 'crtime' | 'links'>;
+  inode: Pick<InodeLine, 'ino' | 'crtime' | 'links'> &
+    Partial<Pick<InodeLine, 'version' | 'dataSeq'>>;
   /** Relative to the root, without a leading slash; null if unknown. */
   path: Buffer | null;
   /** Also search under its former names, as after a save by rename and another rename. */
@@ -148,6 +150,10 @@ PartLines | null {
 
 export const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
 
+/** A version of a file keeps its data_seq for as long as the file keeps its inode number. */
+const isRenumbered = ({ inode }: Wanted, line: InodeLine): boolean =>
+  inode.version === line.version && inode.dataSeq !== line.dataSeq;
+
 class Search<W extends Wanted> {
   readonly open: Set<W>;
   private readonly byKey = new Map<string, W[]>();
@@ -198,8 +204,9 @@ class Search<W extends Wanted> {
       if (inode === null) continue;
       const entries = inode.links
         .filter((link) => lines.directory(link.dir)?.crtime === this.born.get(link.dir));
-      const direct = new Set([`inode ${ino} ${inode.crtime}`, ...entries.map(entryKey)]
-        .flatMap((key) => this.byKey.get(key) ?? []));
+      const byNumber = this.byKey.get(`inode ${ino} ${inode.crtime}`) ?? [];
+      const direct = new Set([...byNumber.filter((each) => !isRenumbered(each, inode)),
+        ...entries.flatMap((link) => this.byKey.get(entryKey(link)) ?? [])]);
       const byPath =
         inode.links.flatMap((link) => this.byKey.get(`path ${lines.pathOf(link) ?? ''}`) ?? []);
       for (const each of new Set([...direct, ...byPath])) {

@@ -259,7 +259,8 @@ export class Mender {
       await using file = await volume.open(ino);
       if (file?.posix.type !== 'file') return;
       const [stat, [path = null]] = [await file.stat(), await volume.paths(ino, 1)];
-      wanted.push({ ino, path, inode: { ino: Number(ino), crtime: stat.crtimeNs, links: [] },
+      const { crtimeNs: crtime, dataVersion: version, dataSeq } = stat;
+      wanted.push({ ino, path, inode: { ino: Number(ino), crtime, version, dataSeq, links: [] },
         isLine: (line) => describes(line, file, stat) && currentRecord(line) !== null });
     });
     if (wanted.length === 0) return;
