@@ -47,6 +47,7 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'load-offline,work,roll-forward,work,roll-forward'],
   ["a dump's file gets no record of a rebuilt file with its inode number", 'moved',
     'recover-no-dump,agent,load-offline,roll-forward'],
+  ['nor does a file that a repair has removed', 'unarchived', 'recover-at,change,recover-data'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -10,9 +10,12 @@ import type { Origin } from '../state/origin.js';
 import { NO_ORIGIN } from '../state/origin.js';
 import { readAdopted } from '../state/recovery.js';
 import type { Tenure, Timeline } from '../state/tenure.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
+import { componentsOf } from './ledger_lines.js';
 import { ORIGINAL, newTimelineId, numberOfId, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
+import type { Snapshot } from './snapshot.js';
 import type { StateFiles } from './state.js';
 import { including, lastOfEachTimeline } from './tips.js';
 
@@ -44,6 +47,22 @@ Promise<Position> {
 /** Everything that the volume's tree includes. */
 export function wholeOrigin({ origin, last }: Position): Origin {
   return last === null ? origin : including(origin, last);
+}
+
+/** A dump or clone shares the state directory of its original, and a rebuilt volume does not. */
+export async function hasSameOrigin(volume: Volume, snapshot: Snapshot): Promise<boolean> {
+  await using dir = await volume.openPath(STATE_DIR);
+  const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
+  return theirs?.inode.crtime === (await dir?.stat())?.crtimeNs;
+}
+
+/**
+ * Whether a rebuild has given the catalogue's inode numbers to other files, because its mount could
+ * not skip them. The state directory is the first inode that a rebuild creates.
+ */
+export async function hasReusedInos(volume: Volume, snapshot: Snapshot): Promise<boolean> {
+  await using dir = await volume.openPath(STATE_DIR);
+  return dir !== null && dir.ino <= snapshot.highestIno && !await hasSameOrigin(volume, snapshot);
 }
 
 export function beginTimeline(epoch: number, origin: Origin, random: Random): Timeline {

@@ -7,7 +7,6 @@
  *   - a stored fork is used again, because a recovery erases the evidence for it
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
-import { componentsOf } from '../catalogue/ledger_lines.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { ORIGINAL, numberOfId, timelineOf } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
@@ -15,7 +14,9 @@ import type { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
 import type { Tips } from '../catalogue/tips.js';
 import { includes, lastOfEachTimeline } from '../catalogue/tips.js';
-import { foreignParts, positionOf, wholeOrigin } from '../catalogue/volume_origin.js';
+import {
+  foreignParts, hasSameOrigin, positionOf, wholeOrigin,
+} from '../catalogue/volume_origin.js';
 import { TIMELINE_VERSION } from '../policy/agent_version.js';
 import type { Recovery } from '../restore/recovery.js';
 import { firstSeqOf, hasJumped } from '../state/counters.js';
@@ -25,7 +26,6 @@ import { readAdopted, readRecovery } from '../state/recovery.js';
 import type { Tenure } from '../state/tenure.js';
 import { readTenure, volumeName } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
-import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 
 /** A fork point, in relation to one catalogue. */
@@ -48,13 +48,6 @@ export interface Examination {
 /** Whether an inode of the volume that the catalogue lacks was deleted, unless it is newer. */
 export function provesDeletions(snapshot: Snapshot, fork: Fork): boolean {
   return snapshot.isWhole && !fork.isUnscanned;
-}
-
-/** A dump or clone shares the state directory of its original, and a rebuilt volume does not. */
-async function hasSameOrigin(volume: Volume, snapshot: Snapshot): Promise<boolean> {
-  await using dir = await volume.openPath(STATE_DIR);
-  const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
-  return theirs?.inode.crtime === (await dir?.stat())?.crtimeNs;
 }
 
 export async function forkTo(volume: Volume, point: ForkPoint, snapshot: Snapshot | null):

@@ -25,6 +25,7 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
 import { ROOT_INO, isSafeName } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { hasReusedInos } from '../catalogue/volume_origin.js';
 import type { Rows } from '../spill/rows.js';
 import { sortable } from '../spill/sorter.js';
 import { typeOf } from '../volume/file_type.js';
@@ -86,6 +87,8 @@ export interface Listed {
 const includes = (paths: readonly Path[], path: Path): boolean =>
   paths.some((other) => joinPath(other).equals(joinPath(path)));
 const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
+const sharesPath = ({ paths }: ListedLoss, archived: readonly Path[]): boolean =>
+  paths.some((path) => path[0] === SLASH && includes(archived, split(path)));
 
 type Loss = ListedLoss & { isExempt: boolean };
 type ByInode<Value> = Rows<[ino: number], Value>;
@@ -369,14 +372,17 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   const [inodes, lines] = [new Inodes(inos, directories), recovery.newRows<[number], InodeLine>()];
   await inodes.read(snapshot, lines);
   const selector = new Selector(recovery, snapshot, root, inodes, o);
+  const needsPath = await hasReusedInos(o.volume, snapshot);
   const joined =
     joinSorted<Loss | InodeLine>([table.drain(), lines.drain()], ({ ino }) => sortable(ino));
   for await (const [losses, names] of joined as AsyncIterable<[Loss[], InodeLine[]]>) {
     const inode = names[0] && { ...names[0], links: names.flatMap(({ links }) => links) };
     if (losses[0] === undefined) continue;
 
-    // Until a rebuilt volume has its own catalogue, its inode numbers belong to other files there.
-    const isOther = losses.some(({ removed }) => removed && removed.crtime !== inode?.crtime);
+    // Until a rebuilt volume has its own catalogue, its inode numbers can belong to other files
+    // there. Files that were created together share their crtime, so a path has to match too.
+    const isOther = losses.some(({ removed }) => removed && removed.crtime !== inode?.crtime) ||
+      (needsPath && !sharesPath(losses[0], await inodes.pathsOf(inode)));
     await selector.add(losses[0].ino, losses, isOther ? undefined : inode);
   }
   await selector.finish();
