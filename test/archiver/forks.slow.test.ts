@@ -48,6 +48,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ["a dump's file gets no record of a rebuilt file with its inode number", 'moved',
     'recover-no-dump,agent,load-offline,roll-forward'],
   ['nor does a file that a repair has removed', 'unarchived', 'recover-at,change,recover-data'],
+  ['a file that a rebuild has left out stays while its copy is unreachable', 'lagging',
+    'recover-no-dump,roll-forward,load-offline,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

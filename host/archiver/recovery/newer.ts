@@ -65,6 +65,7 @@ export interface DifferenceOptions {
   isResumed: boolean;
   /** The volume is a dump that has just been loaded, so no user has changed it. */
   isUnused: boolean;
+  hasAllTargets: boolean;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -143,6 +144,7 @@ export class Difference {
   /** Without a base, any recent change of an inode may be a user's. */
   private readonly suspectsChanges: boolean;
   private readonly isResumed: boolean;
+  private readonly hasAllTargets: boolean;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
@@ -152,7 +154,7 @@ export class Difference {
   private readonly slots: Gate;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate, isResumed, isUnused }: DifferenceOptions) {
+    { base, isLate, isResumed, isUnused, hasAllTargets }: DifferenceOptions) {
     this.lines = new RowLookup(ctx, LINE_PARTS);
     this.stats = new RowLookup(ctx);
     this.slots = new Gate(ctx.tuning.fileParallel);
@@ -160,6 +162,7 @@ export class Difference {
     this.isLate = isLate;
     this.isResumed = isResumed;
     this.isUnused = isUnused;
+    this.hasAllTargets = hasAllTargets;
     this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
@@ -265,6 +268,14 @@ export class Difference {
     await using directory = await this.ctx.volume.open(BigInt(own.ino));
     const createdSeq = (await directory?.stat())?.dataSeq ?? 0n;
     return createdSeq > fork.lastSharedSeq || this.isCreatedAfterHead(own, createdSeq);
+  }
+
+  /**
+   * Whether the only copy of an offline file may be on an unreachable target. A rebuild leaves such
+   * a file out, so its absence from the rebuilt volume's catalogue proves no deletion.
+   */
+  mayBeLeftOut(own: InodeLine): boolean {
+    return this.fork.isRenumbered && !this.hasAllTargets && own.unrecorded === true;
   }
 
   /** Whether a user may have made a file immutable since the fork. See also `conflicts`. */
@@ -485,7 +496,7 @@ export class Difference {
     if (this.shared.has(Number(ino)) || this.superseded.has(Number(ino))) return [];
     const paths = await userPaths(this.ctx.volume, ino);
     const own = paths.length === 0 ? null : await this.lineOf(ino);
-    if (own === null || await this.isLocal(own)) return [];
+    if (own === null || this.mayBeLeftOut(own) || await this.isLocal(own)) return [];
 
     const deleted: Newer[] = [];
     for (const path of paths) {
