@@ -113,6 +113,15 @@ void t.test('a discard gives up only the files that it lists', async (t) => {
   t.strictSame(versions.protected.sort(), ['draft.1', 'erased.1', 'notes.1', 'released.1']);
 });
 
+// The number of writes before the policy is stored can change, so this kills after each of them.
+void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
+  const explorer = newExplorer();
+  for (let point = 1; point <= 12; point++) {
+    await explorer.runSequence('moved', ['rollback-both', 'adopt', `kill:${point}`]);
+  }
+  t.strictSame(explorer.findings.lines(), []);
+});
+
 for (const [title, start, sequence] of KNOWN_FAULTS) {
   void t.test(title, async (t) => {
     const explorer = newExplorer();

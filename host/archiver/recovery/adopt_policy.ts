@@ -3,7 +3,9 @@
  * revision wins. In a tie the given one does, because it comes from an edited kit.
  * `unordered_policy.ts` has the checks for the other cases.
  *
- * Invariant: a target leaves the volume's policy only with the permit of a loss survey.
+ * Invariants
+ *   - a target leaves the volume's policy only with the permit of a loss survey
+ *   - the ledgers name the copies on the new targets first, so released files stay readable
  */
 import { errnoError } from '../../observe/errors.js';
 import { currentRecords } from '../catalogue/owner_record.js';
@@ -23,6 +25,7 @@ import { Context } from '../store/context.js';
 import type { AdoptOptions } from './adopt.js';
 import { restoreIdentity } from './adopt.js';
 import { forkTo, presentForkPoint, provesDeletions } from './fork.js';
+import { updateLedgers } from './ledgers.js';
 import { checkSuccession } from './succession.js';
 import { checkNeedsNoChoice, checkNoneHidden, continueArchive, partsOnAddedTargets }
   from './unordered_policy.js';
@@ -84,12 +87,18 @@ async function storeGivenPolicy(ctx: Context, given: GivenPolicy, recovery: Reco
     const fork = await forkTo(ctx.volume, await presentForkPoint(ctx), newest);
     return !fork.isRenumbered && provesDeletions(newest, fork);
   });
+
+  const leaving = targetsLeaving(ctx.policy, given.policy);
+  if (leaving.length > 0) {
+    await using newest = await recovery.load();
+    await updateLedgers(recovery.deps(ctx.volume), newest);
+  }
+
   recovery.progress.stop();
   for (const warning of permit.warnings) ctx.log.warn(warning);
   for (const change of policyChanges(ctx.policy, given.policy)) ctx.log.warn(changeLine(change));
   await given.publishing(() => storeAdoptedPolicy(ctx, permit, recovery.recoveredRevision));
 
-  const leaving = targetsLeaving(ctx.policy, given.policy);
   const unused = leaving.length === 0 ? '' : `; target ${leaving.join(', ')} is no longer used`;
   ctx.log.warn(`stored the given policy, because it is newer than the volume's${unused}`);
   return permit.warnings;

@@ -116,6 +116,17 @@ Promise<number> {
   return importLines(d, ledgerLines(snapshot), progress);
 }
 
+/** `importLedgers` for only the containers that the volume has a ledger for. */
+export async function updateLedgers(d: AdoptDeps, snapshot: Snapshot): Promise<void> {
+  async function* known(): AsyncGenerator<[bigint, InodeLine]> {
+    for await (const [id, line] of ledgerLines(snapshot)) {
+      await using file = await d.volume.openPath(ledgerPath(id));
+      if (file !== null) yield [id, line];
+    }
+  }
+  await importLines(d, known());
+}
+
 function unlessMalformed(e: unknown): undefined {
   if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
   return undefined;
