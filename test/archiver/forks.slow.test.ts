@@ -50,6 +50,9 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['nor does a file that a repair has removed', 'unarchived', 'recover-at,change,recover-data'],
   ['a file that a rebuild has left out stays while its copy is unreachable', 'lagging',
     'recover-no-dump,roll-forward,load-offline,roll-forward'],
+  ['an abandoned load does not keep lost files in the next recovery', 'unarchived',
+    'load-offline,takeover,recover-both'],
+  ['nor do two', 'unarchived', 'load-offline,takeover,load-offline,takeover,recover-both'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
