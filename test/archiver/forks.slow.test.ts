@@ -116,6 +116,15 @@ void t.test('a discard gives up only the files that it lists', async (t) => {
   t.strictSame(versions.protected.sort(), ['draft.1', 'erased.1', 'notes.1', 'released.1']);
 });
 
+void t.test('a dump gets the file that a late roll-forward has kept', async (t) => {
+  const explorer = newExplorer();
+  const { volume } = await explorer.runSequence('archived',
+    ['backup', 'recover-at', 'roll-forward', 'recover-meta']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.equal(volume.tree.get('public'), 'public.1', 'as in the volume that was lost');
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

@@ -31,7 +31,8 @@
  *      undoes what a user has changed in this volume: `change undone`, `archived change undone`.
  *      Either is allowed if the command names the path and exits with 1. A deletion may also be
  *      undone under rule 10, or by a roll-forward that lists the file, if an earlier one has
- *      added that version and left its tip open.
+ *      added that version and left its tip open. An archived deletion ends when the administrator
+ *      closes its tip in a volume that keeps the file: with a discard, or a late roll-forward.
  *   6. No command destroys the only bytes of a version that no user has replaced or deleted:
  *      `only bytes destroyed`.
  *
@@ -81,6 +82,16 @@ export async function noteRestorable(world: World): Promise<void> {
   }
 }
 
+/** The administrator gives up those archived changes of other volumes that this volume lacks. */
+function giveUpChanges(world: World, isGivenUp: (change: Change) => boolean): void {
+  for (const name of ['other', 'backup', 'laterDump'] as const) {
+    const each = world[name];
+    world[name] = each && { ...each, changes: each.changes.filter((change) =>
+      change.isArchived !== true || !isGivenUp(change) ||
+      isInEffect(world, change, world.volume.tree)) };
+  }
+}
+
 /**
  * The administrator gives up those versions of the listed files that the volume lacks, and the
  * archived changes of other volumes that it lacks, such as deletions.
@@ -89,11 +100,7 @@ export function noteDiscarded(world: World, outcome: Outcome): void {
   const { versions, volume } = world;
   if (![...versions.paths.keys()].some((path) => listsPath(outcome, path))) return;
 
-  for (const name of ['other', 'backup', 'laterDump'] as const) {
-    const each = world[name];
-    world[name] = each && { ...each, changes: each.changes.filter((change) =>
-      change.isArchived !== true || isInEffect(world, change, volume.tree)) };
-  }
+  giveUpChanges(world, () => true);
 
   // A damaged file can show a later version, but its metadata does not describe that version.
   const intact = new Map([...volume.tree].filter(([path]) => !volume.damaged.has(path)));
@@ -213,11 +220,15 @@ function checkChanges(world: World, outcome: Outcome, mayRollForward: boolean): 
   }
 }
 
-function noteRolledForward({ versions, volume }: World, outcome: Outcome, before: Tree): void {
+function noteRolledForward(world: World, outcome: Outcome, before: Tree): void {
+  const { versions, volume } = world;
   const added = [...volume.tree.values()].filter((version) => !versions.isIn(before, version));
   const isOpen = !hasEnded(outcome) || namedTimes(outcome).length > 0;
 
   volume.fromOpenTip = isOpen ? [...volume.fromOpenTip ?? [], ...added] : [];
+
+  const isLate = outcome.lines.some((line) => line.includes('nothing was deleted or renamed'));
+  if (isLate && !isOpen) giveUpChanges(world, ({ kind }) => kind === 'delete');
 }
 
 /** Rules 5, 6 and 10. It reads the volume again after a command. */
