@@ -12,6 +12,7 @@ import { readAdopted } from '../state/recovery.js';
 import type { Tenure, Timeline } from '../state/tenure.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
+import type { InoBitmap } from './ino_set.js';
 import { componentsOf } from './ledger_lines.js';
 import { ORIGINAL, newTimelineId, numberOfId, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
@@ -59,10 +60,16 @@ export async function hasSameOrigin(volume: Volume, snapshot: Snapshot): Promise
 /**
  * Whether a rebuild has given the catalogue's inode numbers to other files, because its mount could
  * not skip them. The state directory is the first inode that a rebuild creates.
+ * @param repaired the inodes in a repair's report. A repair gives a lost directory a new crtime
  */
-export async function hasReusedInos(volume: Volume, snapshot: Snapshot): Promise<boolean> {
+export async function hasReusedInos(volume: Volume, snapshot: Snapshot, repaired: InoBitmap):
+Promise<boolean> {
   await using dir = await volume.openPath(STATE_DIR);
-  return dir !== null && dir.ino <= snapshot.highestIno && !await hasSameOrigin(volume, snapshot);
+  if (dir === null || dir.ino > snapshot.highestIno) return false;
+
+  const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
+  const isRepaired = theirs?.inode.ino === Number(dir.ino) && repaired.has(theirs.inode.ino);
+  return !isRepaired && !await hasSameOrigin(volume, snapshot);
 }
 
 export function beginTimeline(epoch: number, origin: Origin, random: Random): Timeline {

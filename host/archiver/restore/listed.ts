@@ -372,7 +372,7 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   const [inodes, lines] = [new Inodes(inos, directories), recovery.newRows<[number], InodeLine>()];
   await inodes.read(snapshot, lines);
   const selector = new Selector(recovery, snapshot, root, inodes, o);
-  const needsPath = await hasReusedInos(o.volume, snapshot);
+  const needsPath = await hasReusedInos(o.volume, snapshot, inos);
   const joined =
     joinSorted<Loss | InodeLine>([table.drain(), lines.drain()], ({ ino }) => sortable(ino));
   for await (const [losses, names] of joined as AsyncIterable<[Loss[], InodeLine[]]>) {

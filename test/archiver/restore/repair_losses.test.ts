@@ -8,6 +8,7 @@ import { ACCESS_ACL } from '../../../host/archiver/catalogue/records.js';
 import { compareTree } from '../../../host/archiver/recovery/compare_tree.js';
 import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
+import { STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
 import { archive, command, put, removeTree, textsOf, treeOf, withKills } from './site.js';
@@ -79,6 +80,22 @@ void t.test('each file gets its own contents under its last name', async (t) => 
 /** As in a text report, which does not prove that an inode had no other name. */
 const asListed = ({ kind, ino, paths }: ReturnType<typeof repair>[number]): ListedLoss =>
   ({ kind, ino, paths: paths.map((path) => Buffer.from(path)), newPath: null, inodeRanges: [] });
+
+void t.test('files are found by number if the state directory has lost its inode', async (t) => {
+  const s = await archived({ a: 'A', b: 'B', c: 'C' });
+  swap(s, 'a', 'b');
+  const losses = repair(s, ['a', 'b']).map(asListed);
+  losses.push(...repair(s, ['c']).map((loss) => asListed({ ...loss, paths: [] })));
+
+  // A repair gives such a directory the present time as its crtime.
+  const { ino } = s.mount.find(STATE_DIR);
+  s.mount.dirty(ino).crtimeNs += 1_000_000_000n;
+  losses.push({ kind: 'attributes', ino: Number(ino), paths: [Buffer.from(`/${STATE_DIR}`)],
+    newPath: null, inodeRanges: [] });
+
+  await restoreListed(s, losses, {});
+  t.strictSame(await filesOf(s), { a: 'B', b: 'A', c: 'C' });
+});
 
 void t.test('a renamed file is not replaced by the earlier file with its name', async (t) => {
   for (const overwrite of [false, true]) {
