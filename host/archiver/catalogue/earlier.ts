@@ -150,7 +150,10 @@ PartLines | null {
 
 export const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
 
-/** A version of a file keeps its data_seq for as long as the file keeps its inode number. */
+/**
+ * A version of a file keeps its data_seq for as long as the file keeps its inode number. The
+ * exception is a truncation to the same size, after which earlier lines match only by name.
+ */
 const isRenumbered = ({ inode }: Wanted, line: InodeLine): boolean =>
   inode.version === line.version && inode.dataSeq !== line.dataSeq;
 
