@@ -53,6 +53,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['an abandoned load does not keep lost files in the next recovery', 'unarchived',
     'load-offline,takeover,recover-both'],
   ['nor do two', 'unarchived', 'load-offline,takeover,load-offline,takeover,recover-both'],
+  ['a file that had no data in the dump stays, and is reported', 'unarchived',
+    'load-offline,takeover,dump,recover-both'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -2,7 +2,10 @@
  * Finds the offline files without a record whose data another archive may have. A volume that was
  * loaded with `--offline` catalogues its lost files in the same way, but from its first part on.
  *
- * Invariant: if the history does not show when a file went offline, another archive may have it.
+ * Invariants
+ *   - if the history does not show when a file went offline, another archive may have it
+ *   - only an abandoned load counts. If the dump is from that volume, the file was offline in the
+ *     dump, and another archive agent may have staged and released it at any time
  */
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -10,8 +13,9 @@ import { timelineOf } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { xattrMap } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { inHistoryOrder } from '../catalogue/tips.js';
+import { inHistoryOrder, includes } from '../catalogue/tips.js';
 import type { Recovery } from '../restore/recovery.js';
+import type { Origin } from '../state/origin.js';
 import { isManagerXattr } from '../state/record.js';
 import { SAM_FLAGS } from '../volume/gateway.js';
 import { loadIfListed } from './open_tips.js';
@@ -36,8 +40,9 @@ function timelinesUpTo({ store }: Recovery, { chain }: Snapshot): [ListedPart, L
     .map((each) => [each[0], each.at(-1)] as [ListedPart, ListedPart]);
 }
 
-/** @returns their inode numbers in the snapshot */
-export async function foreignFiles(recovery: Recovery, snapshot: Snapshot): Promise<InoBitmap> {
+/** @param dump the history of the loaded dump @returns their inode numbers in the snapshot */
+export async function foreignFiles(recovery: Recovery, snapshot: Snapshot, dump: Origin):
+Promise<InoBitmap> {
   const unrecorded = await unrecordedIn(snapshot);
   const timelines = timelinesUpTo(recovery, snapshot);
   if (unrecorded.size === 0 || timelines.length <= 1) return unrecorded;
@@ -46,8 +51,9 @@ export async function foreignFiles(recovery: Recovery, snapshot: Snapshot): Prom
   let lastNumber = -Infinity;
   for (const [first, last] of timelines) {
     // After a gap in the numbers, the timeline's first parts may have expired.
-    await using start =
-      first.number <= lastNumber + 1 ? await loadIfListed(recovery, first.id) : null;
+    const hasStart = first.number <= lastNumber + 1;
+    const isAbandoned = !includes(dump, first.id);
+    await using start = hasStart && isAbandoned ? await loadIfListed(recovery, first.id) : null;
     await using end = await loadIfListed(recovery, last.id);
     if (end?.isWhole !== true) return unrecorded;
 

@@ -40,7 +40,7 @@ async function recoverAtLast(world: World): Promise<void> {
 
   const outcome = await product.rebuild(world, world.kit);
   await checkCommand(world, outcome);
-  checkExact(world);
+  checkExact(world, outcome);
   checkPurged(world);
 
   const newest = { ...outcome, tree: world.volume.tree };

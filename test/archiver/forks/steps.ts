@@ -37,7 +37,7 @@ function checkUsable(world: World, outcome: Outcome, isExact: boolean): void {
   if (hasEnded(outcome)) checkPurged(world);
 
   if (!isExact) noteAccepted(world);
-  else if (hasEnded(outcome)) checkExact(world);
+  else if (hasEnded(outcome)) checkExact(world, outcome);
 }
 
 export async function runAgent(world: World): Promise<void> {

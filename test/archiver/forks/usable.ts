@@ -12,7 +12,9 @@
  *   7. An exact recovery returns a repacked file or its replacement: `neither file survives`. This
  *      ends when the administrator continues with a volume that has neither. It does not apply to
  *      a repack before a rebuilt volume's first catalogue base, which is a documented limit.
- *   8. After an exact recovery, every file can be read: `lost file keeps its name`.
+ *   8. After an exact recovery, every file can be read: `lost file keeps its name`. A file that
+ *      was already unreadable in the dump stays, because another archive agent may have its data.
+ *      The command must then name it, and must not exit with 0.
  *   9. After a recovery that reaches a target which the purge has reached, a purged file has no
  *      name, and its bytes are in no inode, also not in the quarantine: `purged file returns`.
  *  10. A file is put back only if its deletion was not yet catalogued when a lost file was written,
@@ -22,7 +24,7 @@
  *      than the sources show, and a file that they lack is put back: `difference not reported`.
  */
 import { dirname } from 'node:path';
-import { isOnDevice, listsPath } from './observe.js';
+import { isOnDevice, listsPath, namesPath } from './observe.js';
 import type { Outcome } from './process.js';
 import type { Deletion, Tree } from './versions.js';
 import { UNREADABLE } from './versions.js';
@@ -67,11 +69,15 @@ export function noteAccepted(world: World): void {
 }
 
 /** Rules 7 and 8. */
-export function checkExact(world: World): void {
+export function checkExact(world: World, outcome: Outcome): void {
   for (const original of missingOriginals(world)) world.violate('neither file survives', original);
 
   for (const [path, version] of world.volume.tree) {
-    if (version === UNREADABLE) world.violate('lost file keeps its name', path);
+    if (version !== UNREADABLE) continue;
+
+    const isKept = world.volume.unreadableInSource?.includes(path) === true &&
+      outcome.status !== 0 && namesPath(outcome, path);
+    if (!isKept) world.violate('lost file keeps its name', path);
   }
 }
 
