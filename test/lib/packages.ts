@@ -7,7 +7,10 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { repoDir, tempDir } from './shared.js';
 
-/** Another build of Node if `.ci/run` has installed one, and otherwise the running one. */
+/**
+ * Another build of Node if `.ci/run` has installed one, and otherwise the running one. Packages
+ * include it, because the running one may have been installed without its licence.
+ */
 export const OTHER_NODE = process.env['SCOUTFS_TEST_NODE'] || process.execPath;
 
 /** The .deb is not compressed, which saves most of the time. */
@@ -18,7 +21,8 @@ export function runPackager(...args: string[]): SpawnSyncReturns<string> {
 
 /** @returns the package's path */
 export function buildPackage(out: string, format: 'deb' | 'rpm', ...options: string[]): string {
-  const { status, stdout, stderr } = runPackager('--out', out, ...options, format);
+  const node = options.includes('--system-node') ? [] : ['--node', OTHER_NODE];
+  const { status, stdout, stderr } = runPackager('--out', out, ...node, ...options, format);
   if (status !== 0) throw new Error(stderr);
   return stdout.trim();
 }
@@ -29,8 +33,8 @@ export function buildReleasePackage(commit: string, out: string): void {
   try {
     fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
     execFileSync('bash', ['-e', '-o', 'pipefail', '-c', `git -C "$1" archive "$2" | tar -x
-      "$0" scripts/build.js product; "$0" scripts/package.js --out "$3" deb`,
-    process.execPath, repoDir, commit, out], { cwd: dir, stdio: 'pipe' });
+      "$0" scripts/build.js product; "$0" scripts/package.js --out "$3" --node "$4" deb`,
+    process.execPath, repoDir, commit, out, OTHER_NODE], { cwd: dir, stdio: 'pipe' });
   } finally {
     remove();
   }

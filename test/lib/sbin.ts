@@ -15,13 +15,20 @@ import { repoDir } from './shared.js';
 import { until } from './until.js';
 
 const TIMEOUT_MS = 240_000;
-/** The copies of other tests' mounts are detached, because they would keep those daemons alive. */
+/**
+ * The copies of other tests' mounts are detached, because they would keep those daemons alive.
+ * As those of `install-helpers`, the helpers name their Node, because mount(8) clears PATH.
+ */
 const SETUP = `set -e; sbin=$(realpath /sbin)
 mkdir -p /run/mount; mount -t tmpfs none /run/mount
 umount -a -c -i -l -t fuse.scoutfs,fuseblk.scoutfs,fuse.scoutfs-control 2>/dev/null || true
 mount -t tmpfs none "$1"; mkdir "$1/new" "$1/work"
 mount -t overlay -o "lowerdir=$sbin,upperdir=$1/new,workdir=$1/work" none "$sbin"
-shift; while [ $# -gt 0 ]; do ln -sf "$2" "$sbin/$1"; shift 2; done
+node=$2; shift 2
+while [ $# -gt 0 ]; do
+  rm -f "$sbin/$1"
+  printf '#!/bin/sh\\nexec "%s" "%s" "$@"\\n' "$node" "$2" >"$sbin/$1"; chmod +x "$sbin/$1"; shift 2
+done
 mount --make-rshared /`;
 
 export class PrivateHost {
@@ -41,7 +48,7 @@ export class PrivateHost {
       { bin: Record<string, string> };
     const sbin = join(rig.dir, 'sbin');
     mkdirSync(sbin);
-    const r = this.sh(SETUP, sbin, ...Object.entries(bin)
+    const r = this.sh(SETUP, sbin, process.execPath, ...Object.entries(bin)
       .filter(([name]) => /^u?mount\./.test(name))
       .flatMap(([name, path]) =>
         [name, name.replace('.fuse.', '.fuseblk.')].flatMap((n) => [n, join(repoDir, path)])));

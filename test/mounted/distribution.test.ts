@@ -11,7 +11,7 @@ import t from 'tap';
 import { INSTALLATIONS } from '../../host/env/os/installations.js';
 import { packageVersion } from '../../host/env/paths.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
-import { OTHER_NODE, buildPackage } from '../lib/packages.js';
+import { buildPackage } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 const SUITE = 'bookworm';
@@ -74,7 +74,7 @@ function linkedFrom(page: string): string[] {
 t.test('lintian', { skip: skipUnlessNightly() || skipWithout('lintian') }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-lintian');
   t.teardown(remove);
-  for (const options of [['--node', OTHER_NODE], ['--system-node']]) {
+  for (const options of [[], ['--system-node']]) {
     const r = spawnSync('lintian', ['--allow-root', '--no-cfg', '--fail-on', 'error,warning',
       '--suppress-tags', UNCOMPRESSED, buildPackage(dir, 'deb', ...options)], { encoding: 'utf8' });
     t.equal(r.status, 0, `no errors or warnings with ${options[0] ?? 'the bundled Node'}`,
@@ -93,7 +93,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
     execFileSync(command, args, { encoding: 'utf8', maxBuffer: 1 << 26 }).trim().split('\n');
   const [mirror = ''] = output('apt-get', 'indextargets', '--format', '$(REPO_URI)',
     'Origin: Debian', 'Label: Debian');
-  output('debootstrap', '--variant=minbase', '--include=logrotate,rpm', SUITE, tree, mirror);
+  output('debootstrap', '--variant=minbase', '--include=logrotate,rpm,libatomic1', SUITE, tree, mirror);
 
   const run = (name: string, script: string): void => {
     const r = spawnSync('unshare', ['--mount', '--net', '--pid', '--fork', '--kill-child',
@@ -106,7 +106,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   const before = new Set(files());
   const added = (): string[] => files().filter((path) => !before.has(path));
 
-  const deb = basename(buildPackage(join(tree, 'root'), 'deb', '--node', OTHER_NODE));
+  const deb = basename(buildPackage(join(tree, 'root'), 'deb'));
   run('the .deb installs', `apt-get install -y --no-install-recommends ./${deb}
     [ -z "$(dpkg --verify scoutfs)" ]`);
   const packaged = (): string[] => added().filter((path) => !path.startsWith(INSTALLATIONS));
@@ -131,7 +131,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   t.notOk(fs.existsSync(join(tree, 'var/log/scoutfs')), 'nor its logs');
 
   // Debian has no rpm database that could satisfy the dependencies.
-  const rpm = basename(buildPackage(join(tree, 'root'), 'rpm', '--node', OTHER_NODE));
+  const rpm = basename(buildPackage(join(tree, 'root'), 'rpm'));
   run('the .rpm installs', `rpm -i --nodeps ${rpm}; rpm -V --nodeps scoutfs`);
   t.strictSame(packaged(), installed.filter((path) => !DEB_ONLY.includes(path)), 'the same files');
   run('is used, upgraded and removed',
