@@ -259,7 +259,10 @@ void t.test('mount.scoutfs', { skip }, async (tt) => {
   rig.umount();
 
   if (fs.lstatSync(HELPER, { throwIfNoEntry: false }) === undefined) {
-    fs.symlinkSync(programPath('mount.scoutfs'), HELPER);
+    // mount(8) clears PATH, in which the program would look for Node.
+    fs.writeFileSync(HELPER,
+      `#!/bin/sh\nexec '${process.execPath}' '${programPath('mount.scoutfs')}' "$@"\n`,
+      { mode: 0o755 });
     try {
       sh(`SCOUTFS_RUN_DIR=${rig.run} mount -t scoutfs -o ${options} ${rig.data} ${rig.mnt}`);
       tt.equal(sh('cat file', rig.mnt), 'text\n', 'mount -t scoutfs');
