@@ -13,7 +13,6 @@ import { dirname, join } from 'node:path';
 import { WARNING } from '../disk/advice.js';
 import type { Clock } from '../env/clock.js';
 import { makePublicDir } from '../env/os/rundir.js';
-import type { SystemFiles } from '../env/os/system_files.js';
 import { realSystem } from '../env/os/system_files.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { recordFields, writeRecord } from './health_records.js';
@@ -72,7 +71,7 @@ export class DumpSchedule {
     this.path = join(dir, fsid);
   }
 
-  lastRun(system: SystemFiles = realSystem): ScheduledRun | null {
+  lastRun(system = realSystem): ScheduledRun | null {
     const { startSec, endSec, workSec, status, path } = recordFields(system.read(this.path));
     const isValid = isCount(startSec) && isCount(endSec) && isCount(workSec) && isCount(status) &&
       typeof path === 'string' && workSec <= endSec - startSec;

@@ -69,7 +69,7 @@ async function openAs(sys: Syscalls, name: string, mode: OpenMode,
  * ```
  */
 export async function openFile(path: string | Buffer, mode: OpenMode = 'r',
-  sys: Syscalls = realSyscalls): Promise<ArchiveFile> {
+  sys = realSyscalls): Promise<ArchiveFile> {
   return openAs(sys, path.toString(), mode, (flags) => openPath(path, flags));
 }
 

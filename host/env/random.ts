@@ -28,4 +28,4 @@ export function randomFrom(bytes: (len: number) => Uint8Array): Random {
   };
 }
 
-export const realRandom: Random = randomFrom((len) => randomBytes(len));
+export const realRandom = randomFrom((len) => randomBytes(len));

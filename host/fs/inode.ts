@@ -27,7 +27,7 @@ export class Inodes {
    * Reads and decodes the inode's item.
    * @throws Wait; ENOENT if it does not exist; EIO if it is corrupt
    */
-  read(lock: LockPtr, ino: number, into: InodeRec = new InodeRec()): InodeRec {
+  read(lock: LockPtr, ino: number, into = new InodeRec()): InodeRec {
     const { items, formatVersion } = this.cx;
     const len = items.lookup(lock, FS_ZONE, ino, INODE_TYPE, 0, 0, 0);
     if (len === ABSENT) throw errnoError('ENOENT');

@@ -15,7 +15,7 @@
  *
  * Spec: super.md 5.
  */
-import type { Key, NetStatfs } from '../core/format.js';
+import type { NetStatfs } from '../core/format.js';
 import { BLOCK_SM_SIZE, XATTR_TOTL_ZONE, XattrTotlVal } from '../core/format.js';
 import { compareKeys, incKey, makeKey, xattrTotlLockRange } from '../core/keys.js';
 import type { Clock } from '../env/clock.js';
@@ -88,7 +88,7 @@ export class Capacity {
     const lockStart = xattrTotlLockRange().start;
     let bytes = 0;
 
-    for (let from: Key = FIRST; !this.d.isStopping();) {
+    for (let from = FIRST; !this.d.isStopping();) {
       const { items, end } = await weak.read(lockStart, from, LAST);
       for (const { val } of items) bytes += liveBytesOf(decode(XattrTotlVal, val));
       if (compareKeys(end, LAST) >= 0) break;

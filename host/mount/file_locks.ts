@@ -126,7 +126,7 @@ function raises({ op }: Call): boolean {
   return op === FileLockOp.raise || op === FileLockOp.wait;
 }
 
-function hasExclusive({ ranges }: Owner, { start, end }: LockRange = UNLOCK_ALL): boolean {
+function hasExclusive({ ranges }: Owner, { start, end } = UNLOCK_ALL): boolean {
   return ranges.find(start, end, FileLockMode.exclusive) !== null;
 }
 

@@ -76,7 +76,7 @@ export class NetClient {
   private framed: FramedSocket | null = null;
 
   constructor(private readonly me: ClientIdentity, private readonly hooks: ClientHooks,
-    private readonly counters: Counters = new Counters()) {
+    private readonly counters = new Counters()) {
     this.peer = new Peer({ request: (r) => { this.dispatch(r); } }, counters, true);
   }
 

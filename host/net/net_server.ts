@@ -131,7 +131,7 @@ export class NetServer {
   private stopped = false;
 
   constructor(private readonly clock: Clock, private readonly me: ServerIdentity,
-    private readonly hooks: ServerHooks, private readonly counters: Counters = new Counters()) {}
+    private readonly hooks: ServerHooks, private readonly counters = new Counters()) {}
 
   /** Number of clients that have greeted and have not been dropped. */
   get clientCount(): number {

@@ -504,7 +504,7 @@ export class Quorum {
 
   private sleepUntil(atMs: number): Promise<void> {
     return new Promise((resolve) => {
-      const timer: TimerHandle = this.d.clock.after(
+      const timer = this.d.clock.after(
         Math.max(0, atMs - this.d.clock.monotonicMs()), () => { this.wake?.(); });
       this.wake = () => {
         timer.cancel();

@@ -4,7 +4,6 @@
  */
 import { cloneIdOf } from '../disk/clone_id.js';
 import type { Clock } from '../env/clock.js';
-import type { MountOptions } from '../mount/options.js';
 import { changeOption } from '../mount/options.js';
 import { readMetaSuper } from '../disk/super.js';
 import { errnoError } from '../observe/errors.js';
@@ -97,7 +96,7 @@ export function shownMount(clock: Clock, client: MountClient, vol: Volume, log: 
     set compactDelayMs(ms) { client.loops.compactDelayMs = ms; },
     setOption(name, text) {
       if (client.isEnding) throw errnoError('ESHUTDOWN', 'the mount is going away');
-      const key: keyof MountOptions = changeOption(vol.options, name, text);
+      const key = changeOption(vol.options, name, text);
       client.optionChanged(key);
       log.info(`option ${name} is now ${text}`);
     },

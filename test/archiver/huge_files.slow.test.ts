@@ -16,7 +16,6 @@ import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { corruptBlock, patched, release, stage, startAgent, verifyFile } from './scene_steps.js';
-import type { SimMount } from './sim_cluster.js';
 import { SimCluster, contentsOf, countBlocks } from './sim_cluster.js';
 import { simRoot } from './sim_tree.js';
 import type { SimVolume } from './sim_volume.js';
@@ -53,7 +52,7 @@ function reading(s: Scene, before: (offset: number, length: number) => unknown):
 }
 
 /** Reads one byte through a new agent. @returns the size of its first request for data */
-async function firstFetch(s: Scene, offset: number, mount: SimMount = s.mount): Promise<number> {
+async function firstFetch(s: Scene, offset: number, mount = s.mount): Promise<number> {
   const get = s.near.get.bind(s.near);
   const lengths: number[] = [];
   s.near.get = (key, range) => {

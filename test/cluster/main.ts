@@ -13,7 +13,7 @@
  */
 import type { RunOptions } from './cluster.js';
 import { MUTATIONS, mutationNamed } from './mutations.js';
-import type { Job, Outcome, Run } from './pool.js';
+import type { Job, Run } from './pool.js';
 import { runJobs, serveJobs } from './pool.js';
 
 /** Seeds per job with several processes; a single process reports each seed at once. */
@@ -162,7 +162,7 @@ async function runMutations(args: Args): Promise<boolean> {
   const missed: string[] = [];
   const startMs = performance.now();
   console.log('| broken rule | what it says | noticed | how |\n|---|---|---|---|');
-  await runJobs(jobs, args.processes, (o: Outcome) => {
+  await runJobs(jobs, args.processes, (o) => {
     if (o.what !== 'mutation') return;
     if (o.caught === null) missed.push(o.name);
     const where = o.caught === null ? `not in ${o.runs} seeds` : `seed ${o.caught.seed}`;

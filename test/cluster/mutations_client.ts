@@ -116,7 +116,7 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
   {
     name: 'commit-fails-once',
     rule: 'a failed commit is repeated until it succeeds (trans.md 5)',
-    apply: () => patch(Trans, 'untilDone', (real) => function f(this: Open, what, fn) {
+    apply: () => patch(Trans, 'untilDone', (real) => function f(this: Open, what, fn: unknown) {
       if (what !== 'commit') return real.call(this, what, fn);
       return (fn as () => Promise<void>)().catch(nothing);
     }),

@@ -11,7 +11,7 @@ export const FILE_LOCK_MUTATIONS: readonly Mutation[] = [
   {
     name: 'file-locks-unfenced',
     rule: 'a lost mount\'s file locks are freed only after it is fenced (file-locks.md 4)',
-    apply: () => patch(Server, 'clientLost', (real) => function f(this: Open, rid, addr) {
+    apply: () => patch(Server, 'clientLost', (real) => function f(this: Open, rid: bigint, addr) {
       (this as Server).parts?.services.fileLocks.reclaim(rid);
       real.call(this, rid, addr);
     }),

@@ -16,7 +16,6 @@ import { LOCK_NULL, NET_CMD_GET_ROOTS } from '../../host/core/constants.js';
 import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../host/core/format.js';
 import type { Env } from '../../host/env/env.js';
 import type { ClientLock } from '../../host/mount/client_lock.js';
-import type { LockClient } from '../../host/mount/lock.js';
 import { HEADER_BYTES, commandName, readHeader } from '../../host/net/messages.js';
 import { Peer } from '../../host/net/peer.js';
 import { compatible } from '../../host/server/lock_server.js';
@@ -87,7 +86,7 @@ export class LockOracle {
     private readonly checks: Checks) {}
 
   watch(m: SimMount): void {
-    const locks: LockClient = m.client.locks;
+    const locks = m.client.locks;
     const real = locks.grant.bind(locks);
     locks.grant = (granted) => {
       real(granted);

@@ -6,7 +6,6 @@
  * cannot accumulate during a nightly run.
  */
 import { fork } from 'node:child_process';
-import type { ChildProcess } from 'node:child_process';
 import { Cluster } from './cluster.js';
 import type { RunOptions, RunResult } from './cluster.js';
 import type { Caught } from './mutations.js';
@@ -57,7 +56,7 @@ export async function runJobs(jobs: readonly Job[], processes: number,
 /** One child: takes jobs until it has done its share or none is left. */
 function childLife(queue: Job[], done: (o: Outcome) => void): Promise<void> {
   return new Promise((resolve, reject) => {
-    const child: ChildProcess = fork(process.argv[1] ?? '', ['--worker'],
+    const child = fork(process.argv[1] ?? '', ['--worker'],
       { execArgv: process.execArgv });
     let left = JOBS_MAX;
     const next = (): void => {

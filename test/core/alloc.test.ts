@@ -18,7 +18,7 @@ import { vectors } from '../lib/shared.js';
 import {
   BLOCK_BYTES, FSID, commitSpace, keyBytes, makeSpace, rawTree, writeList,
 } from '../lib/treespace.js';
-import type { RawBlock, Space } from '../lib/treespace.js';
+import type { Space } from '../lib/treespace.js';
 import { compareTree, insertAll, key, range, val } from '../lib/treevec.js';
 import type { TreeVec } from '../lib/treevec.js';
 
@@ -301,7 +301,7 @@ void t.test('free_blocks: exactly the blocks of the tree are freed', async (tt) 
   const root = new Rec(s.core, 24);
   await insertAll(s, root, range(1, 165), 896);
   await commitSpace(s);
-  const all = rawTree(s.dev, root).flat().map((b: RawBlock) => b.blkno).sort((a, b) => a - b);
+  const all = rawTree(s.dev, root).flat().map((b) => b.blkno).sort((a, b) => a - b);
   const progress = new Rec(s.core, 32);
   let freed = 0;
   for (let calls = 0; (progress.get()[25] ?? 0) !== 255; calls++) {

@@ -287,7 +287,7 @@ void t.test('a delta of the wrong length is EIO and the next job is not disturbe
   const s = stress();
   const bad = await build(s, new Map([['a', { key: totlKey(1), seq: 5, flags: 0,
     val: new Uint8Array(8) }]]));
-  const good: Tree = logTree([{ kind: 'delta', n: 1, count: 3, stride: 1, len: 0, seq: 9,
+  const good = logTree([{ kind: 'delta', n: 1, count: 3, stride: 1, len: 0, seq: 9,
     total: 2 }], 0, 1);
   const goodRoot = await build(s, good);
   const dst = new Rec(s.core, 24);

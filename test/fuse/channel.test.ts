@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
-import type { Call, OpSource } from '../../host/fs/vfs.js';
+import type { OpSource } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import { INIT_BIT, OP, getNodeId, invalInodeMessage, putNodeId } from '../../host/fuse/protocol.js';
 import { DirPacker } from '../../host/fuse/readdir.js';
@@ -219,7 +219,7 @@ t.test('the credentials of the caller reach the file system', async (t) => {
   const calls: { uid: number; gid: number; pid: number; suppGid: number }[] = [];
   class Spy extends MemFs {
     override mkdir(...args: Parameters<MemFs['mkdir']>): void {
-      const { uid, gid, pid, suppGid }: Call = args[1];
+      const { uid, gid, pid, suppGid } = args[1];
       calls.push({ uid, gid, pid, suppGid });
       super.mkdir(...args);
     }

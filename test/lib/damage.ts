@@ -58,7 +58,7 @@ export function compareKey(a: Key, b: Key): number {
     || d(a.third, b.third) || a.fourth - b.fourth;
 }
 
-export const ONES_KEY: Key = key(255, 2n ** 64n - 1n, 255, 2n ** 64n - 1n, 2n ** 64n - 1n, 255);
+export const ONES_KEY = key(255, 2n ** 64n - 1n, 255, 2n ** 64n - 1n, 2n ** 64n - 1n, 255);
 
 export class VolumeEditor {
   constructor(readonly meta: OverlayDevice, readonly data: OverlayDevice) {}

@@ -112,7 +112,7 @@ const f = {
 };
 
 function run(func: Func, ...args: unknown[]): Res {
-  const r: unknown = func(...args);
+  const r = func(...args);
   const n = typeof r === 'bigint' ? Number(r) : r as number;
   return n >= 0 ? n : errnoName();
 }

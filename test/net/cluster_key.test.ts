@@ -9,7 +9,6 @@ import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
 import { realClock } from '../../host/env/clock.js';
-import type { Clock } from '../../host/env/clock.js';
 import type { Endpoint, TcpSocket } from '../../host/env/net.js';
 import { realNet } from '../../host/env/net.js';
 import { realRandom } from '../../host/env/random.js';
@@ -96,7 +95,7 @@ interface Listening {
   refusals: string[];
 }
 
-async function listen(t: Test, keys: KeyRing, clock: Clock = realClock): Promise<Listening> {
+async function listen(t: Test, keys: KeyRing, clock = realClock): Promise<Listening> {
   const accepted: End[] = [];
   const refusals: string[] = [];
   const listener = await requireKey(realNet, {

@@ -2,7 +2,6 @@
  * Mounts that reply promptly, that are legitimately slow, and that never reply.
  */
 import t from 'tap';
-import type { OpenRequest } from '../../host/server/liveness.js';
 import { Liveness } from '../../host/server/liveness.js';
 import { SimClock } from '../lib/simclock.js';
 
@@ -63,7 +62,7 @@ t.test('no reply: the socket is closed, and the next one gets the same timeout',
 
 t.test('a slow request keeps the connection while probes get replies', async (t) => {
   const w = new World();
-  const q: OpenRequest = w.liveness.sent(RID, false);
+  const q = w.liveness.sent(RID, false);
   await w.clock.advance(5 * PATIENCE_MS);
   t.ok(w.actions.length >= 10, 'it is asked again and again');
   t.strictSame([...new Set(w.actions)], [`probe ${RID}`]);

@@ -27,7 +27,7 @@ t.test('mount options', async (t) => {
 });
 
 t.test('corruption ids', async (t) => {
-  const ids: string[] = Object.keys(KINDS);
+  const ids = Object.keys(KINDS);
   for (let nr = 1; coreCorruption(nr).id !== 'CORE_UNKNOWN'; nr++) ids.push(coreCorruption(nr).id);
   const listed = [...rowsOf('corruption-ids.md').keys()];
   const covers = (pattern: string, id: string): boolean =>

@@ -60,7 +60,7 @@ export function bdiDirOf(connection: number): string {
 }
 
 /** Whether an entry is a mounted volume. The mount option `syncfs` selects `fuseblk`. */
-export function isVolume(e: MountEntry | null): e is MountEntry {
+export function isVolume(e: MountEntry | null): e is MountEntry & { type: `fuse${string}` } {
   return e?.type === 'fuse.scoutfs' || e?.type === 'fuseblk.scoutfs';
 }
 

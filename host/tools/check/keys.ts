@@ -34,7 +34,7 @@ export function newKey(): KeyView {
 }
 
 /** The greatest key: every field at its maximum, padding zero. */
-export const ONES: KeyView = ((): KeyView => {
+export const ONES = ((): KeyView => {
   const k = newKey();
   for (let i = 0; i < 27; i++) k.setUint8(i, 0xff);
   return k;

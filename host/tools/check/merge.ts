@@ -264,7 +264,7 @@ class FreeingWalk {
     const n = ctx.blockCheck.check(block, { level, isRoot, rightEdge: compareKeys(high, 0, ONES, 0)
       === 0, low, high, leafFlags: 0, what: this.name }, order);
     if (n < 0) ctx.unreadBlocks++;
-    let before: KeyView | null = low;
+    let before = low;
     for (let i = 0; i < n; i++) {
       const o = order[i] ?? 0;
       if (!BtreeBlockCheck.valueUsable(block.view, o, level)) continue;

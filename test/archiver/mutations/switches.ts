@@ -2,13 +2,12 @@
  * Compiles the mutations of `table.ts` into the archive manager as switches, so that one process
  * runs all mutants and their controls, and the manager needs no test hooks.
  *
- * This file is also a module hook, which Node loads again in a thread of its own. The hook turns
- * each edited expression into `active === name ? mutated : original`. An expression that is
- * evaluated only while its module loads therefore cannot be mutated.
+ * A module hook turns each edited expression into `active === name ? mutated : original`. An
+ * expression that is evaluated only while its module loads therefore cannot be mutated.
  */
 import { readFileSync } from 'node:fs';
-import { register } from 'node:module';
-import type { LoadHook } from 'node:module';
+import { registerHooks } from 'node:module';
+import type { LoadHookSync } from 'node:module';
 import type { Edit } from './table.js';
 import { MUTATIONS } from './table.js';
 
@@ -19,7 +18,7 @@ export function compiledText(file: string): string {
 }
 
 function patternOf(text: string): string {
-  return text.replace(/[$()*+.?[\\\]^{|}]/g, '\\$&').replace(/\s+/g, '\\s+');
+  return text.split(/\s+/).map(RegExp.escape).join('\\s+');
 }
 
 /** Finds the expression of an edit. @throws unless it occurs exactly once */
@@ -55,14 +54,14 @@ function switchedText(file: string): string | null {
   return text;
 }
 
-export const load: LoadHook = (url, context, next) => {
+const load: LoadHookSync = (url, context, next) => {
   const source = url.startsWith(ARCHIVER) ? switchedText(url.slice(ARCHIVER.length)) : null;
   return source === null ? next(url, context) : { format: 'module', source, shortCircuit: true };
 };
 
 /** Call it before anything imports the archive manager. */
 export function installSwitches(): void {
-  register(import.meta.url);
+  registerHooks({ load });
 }
 
 export async function withMutation<T>(name: string, run: () => Promise<T>): Promise<T> {

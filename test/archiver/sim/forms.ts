@@ -4,7 +4,6 @@
  */
 import * as crypto from 'node:crypto';
 import { gunzipSync } from 'node:zlib';
-import type { CodecIo } from '../../../host/env/codec_io.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
 
 export interface Form {
@@ -23,9 +22,9 @@ export const FIRST_FORMS: Partial<Record<number, Record<string, Form>>> = {
 
 const IDENTITY_PATH = '/etc/archive.age';
 const [NODE_KEY, RECOVERY_KEY] = KEYS;
-export const NODE_CODEC: CodecIo = syncCodec(new Map([[IDENTITY_PATH, NODE_KEY.identity]]));
+export const NODE_CODEC = syncCodec(new Map([[IDENTITY_PATH, NODE_KEY.identity]]));
 /** Recoveries and oracles have only the identity that no agent has ever seen. */
-export const RECOVERY_CODEC: CodecIo = syncCodec(new Map([[IDENTITY_PATH, RECOVERY_KEY.identity]]));
+export const RECOVERY_CODEC = syncCodec(new Map([[IDENTITY_PATH, RECOVERY_KEY.identity]]));
 
 const AGE_HEADER = /^age-encryption\.org\/v1\n(?:-> [ -~]+\n(?:[\w+/]*\n)+)+--- [\w+/]{43}\n$/;
 const NONCE_BYTES = 16;
