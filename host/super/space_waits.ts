@@ -163,9 +163,9 @@ export class SpaceWaits implements SpaceGate {
     return new Wait(this.d.reclaim().then(() => this.measure()));
   }
 
-  whenFull(ino: number, hasData: boolean, needBlocks: number): Error {
-    return this.promises.length === 0 && this.isFresh ? errnoError('ENOSPC')
-      : this.wait({ ino, hasData, needBlocks, isEmpty: true });
+  /** Waits even if no promise is known: an agent may have started since they were read. */
+  whenFull(ino: number, hasData: boolean, needBlocks: number): Wait {
+    return this.wait({ ino, hasData, needBlocks, isEmpty: true });
   }
 
   whenFullForWriteback(ino: number): Wait | null {

@@ -27,6 +27,7 @@ class Rig {
   reserveBytes = RESERVE_BYTES;
   /** What the agent's clock is ahead of the mount's. */
   skewMs = 0;
+  hasPromised = true;
   /** When the agent was killed. */
   endedMs = Infinity;
   onPublish = (): void => undefined;
@@ -88,6 +89,7 @@ class Rig {
       reclaim: () => Promise.resolve().then(() => { this.commit(); }),
       freeBlocks: () => Promise.resolve(this.openedAvail),
       readPromises: () => {
+        if (!this.hasPromised) return Promise.resolve(new Map());
         const ageMs = Math.max(clock.monotonicMs() % 10_000, clock.monotonicMs() - this.endedMs);
         return Promise.resolve(new Map([[PROMISE + agent, encodeJson({
           at: nowMs(clock) - ageMs + this.skewMs, validMs: 30_000,
@@ -214,6 +216,22 @@ void t.test('an overwrite needs no space', async (tt) => {
   for (let nr = 0; nr < 2; nr++) {
     tt.equal(await r.start(f.write(0, Buffer.alloc(MIB, nr)))(), 'ok');
     r.commit();
+  }
+});
+
+void t.test('a writer that fills the device finds a promise that was just made', async (tt) => {
+  for (const agent of ['local', 'remote'] as const) {
+    const r = new Rig(BLOCK, agent);
+    r.hasPromised = false;
+    const f = await r.file();
+    const write = (block: number) => r.start(f.write(block * BLOCK, Buffer.alloc(BLOCK, 1)));
+    tt.strictSame([await write(0)(10), await write(1)(10)], ['ok', 'ENOSPC'], 'without a promise');
+
+    r.hasPromised = true;
+    const after = write(1);
+    tt.equal(await after(), 'waiting', agent);
+    r.release(8 * MIB);
+    tt.equal(await after(), 'ok');
   }
 });
 
