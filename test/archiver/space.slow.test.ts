@@ -94,6 +94,18 @@ void t.test('the agent of another mount frees space', async (tt) => {
   tt.equal((await fill(s, 'f', 24, s.cluster.mount())).result, 'ok');
 });
 
+void t.test('writers wait as soon as a slow agent has logged its start', async (tt) => {
+  const s = await start(ONE);
+  const [volume, started] = [s.mount.volume(), Promise.withResolvers<string>()];
+  volume.onStep = () => s.clock.sleep(SECOND_MS);
+  const log = { ...silentLog, info: started.resolve };
+  void runAgent({ ...s.effects(volume), log }, new Stop(s.clock));
+  tt.match(await s.clock.until(started.promise, 10 * MINUTE_MS), /targets near/);
+
+  s.clock.after(5 * SECOND_MS, () => { volume.onStep = null; });
+  tt.equal((await fill(s, 'f', 20)).result, 'ok');
+});
+
 /** An agent that sees these files as open. */
 async function withOpenFiles(policy: string, open: Map<string, OpenFor>): Promise<Scene> {
   const s = await start(policy);

@@ -211,6 +211,9 @@ Promise<void> {
     const forget = stop.onStop(() => { ctx.stop.stop(); });
     ctx.volume.holdStateDirectory?.();
     roster ??= await Roster.create(ctx);
+    const w = new Workers(ctx, roster, options.noStage === true);
+    // Writers must wait once the log or a heartbeat shows this agent. The task reports an error.
+    if (isInPolicy(TASKS.space, ctx)) await w.pressure.enter().catch(() => undefined);
     ctx.log.info(`archive ${ctx.archive.id}, targets ${
       ctx.targets.all.map((target) => target.name).join(', ') || 'none'}${
       ctx.policy.quotas === true ? ', quotas on' : ''}`);
@@ -220,7 +223,7 @@ Promise<void> {
     stats.errors.clear();
     // Only for its warnings, so that a path on hung storage delays no reader.
     ctx.targetFiles.refresh().catch(() => undefined);
-    await runLoops(new Workers(ctx, roster, options.noStage === true), options).finally(forget);
+    await runLoops(w, options).finally(forget);
     // A heartbeat that cannot be removed expires.
     if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);
   }

@@ -68,7 +68,7 @@ export class Pressure {
   private readonly leases: Leases<SpaceDemand>;
   private readonly progress: PressureProgress;
   private readonly releasable: ReleasableSpace;
-  /** null before the first poll. */
+  /** null before `enter` or the first poll. */
   private own: OwnLeases | null = null;
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
@@ -116,6 +116,13 @@ export class Pressure {
   /** A cursor that precedes the next release has come this far. */
   noteWalked(at: Position, cursor: 'walked' | 'early' = 'walked'): void {
     this.progress.backlog.noteCursor(cursor, at);
+  }
+
+  /** Makes the first promise. Until then, writers that fill the device get ENOSPC. */
+  async enter(): Promise<void> {
+    this.own ??= await this.start();
+    this.space = await this.ctx.volume.space();
+    await this.own.promise.publish(this.promised([]));
   }
 
   /** Reads the demands, and renews the promise. @returns the delay until the next poll */
