@@ -27,6 +27,8 @@ const run = (script: string, ...args: string[]): Promise<string> =>
   promisify(execFile)('bash', ['-o', 'pipefail', '-c', script, 'bash', ...args])
     .then(() => 'ok', String);
 
+const logOf = (log: string) => ({ log, at: null, stack: '' });
+
 /** Copies programs and libraries of this host, and some small files. @returns their paths */
 function makeTree(dir: string): string[] {
   const find = (...size: string[]): string[] =>
@@ -53,6 +55,8 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
       { members: 1, clients: 1, dataBytes: DEVICE_BYTES });
     const [a, b] = [cluster.node(0), cluster.node(1)];
     const agents: Background[] = [];
+    /** Includes the agents that were killed. */
+    const started: { node: ClusterNode; agent: Background }[] = [];
     tt.teardown(async () => {
       for (const { child } of agents) child.kill('SIGKILL');
       await cluster.end();
@@ -66,6 +70,7 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
     await cluster.must('archive', 'init', '-p', a.mnt, policy);
     const startAgent = async (node: ClusterNode): Promise<void> => {
       const agent = agents[node.nr] = node.start(['archive', 'run', '-p', node.mnt]);
+      started.push({ node, agent });
       await until(() => agent.err.includes('targets near'), 'an agent');
     };
     await Promise.all(cluster.nodes.map(startAgent));
@@ -73,11 +78,17 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
     const startMs = Date.now();
     const hasRsync = spawnSync('rsync', ['--version']).status === 0;
     let isWriting = true as boolean;
+    const failures: string[] = [];
+    const noteFailure = async (writer: Promise<string>): Promise<string> => {
+      const result = await writer;
+      if (result !== 'ok') failures.push(`${new Date().toISOString()} ${result}`);
+      return result;
+    };
     const writers = Promise.all([
       run('cp -a "$1" "$2/cp"', tree, a.mnt),
       run(`${hasRsync ? 'rsync' : 'cp'} -a "$1/" "$2/rsync"`, tree, b.mnt),
       run('mkdir "$2/tar" && tar -C "$1" -c . | tar -C "$2/tar" -x', tree, a.mnt),
-    ]).finally(() => { isWriting = false; });
+    ].map(noteFailure)).finally(() => { isWriting = false; });
     const reads: string[] = [];
     const reader = (async () => {
       await using volume = await openMountedVolume(b.mnt);
@@ -103,6 +114,13 @@ void t.test(`3 x ${TREE_BYTES / MIB} MiB onto a device of ${DEVICE_BYTES / MIB} 
     }
     tt.strictSame(await writers, ['ok', 'ok', 'ok'],
       `written in ${Math.round((Date.now() - startMs) / 1000)} s, with ${kills} agents killed`);
+    if (failures.length > 0) {
+      // The test runner prints only failed assertions, and a few lines of each.
+      tt.fail(`writers started at ${new Date(startMs).toISOString()}`,
+        logOf(failures.join('\n')));
+      for (const { node, agent } of started) tt.fail(`agent on node ${node.nr}`, logOf(agent.err));
+      for (const node of cluster.nodes) tt.fail(`daemon of node ${node.nr}`, logOf(node.logText()));
+    }
     await reader;
     tt.strictSame(reads.filter((read) => read !== 'ok'), [], `${reads.length} released files read`);
     if (nightly()) tt.strictSame([hasRsync, kills, reads.length > 0], [true, KILLS, true]);
