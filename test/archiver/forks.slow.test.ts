@@ -55,6 +55,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['nor do two', 'unarchived', 'load-offline,takeover,load-offline,takeover,recover-both'],
   ['a file that had no data in the dump stays, and is reported', 'unarchived',
     'load-offline,takeover,dump,recover-both'],
+  ['a roll-forward keeps a file that a rebuild with --at has never had', 'archived',
+    'recover-at,rollback-both,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

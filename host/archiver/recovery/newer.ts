@@ -18,7 +18,9 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import { couldRecord, currentRecord, hasData } from '../catalogue/records.js';
+import {
+  couldRecord, currentRecord, hasData, isUncopied, recordsOf,
+} from '../catalogue/records.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
@@ -66,6 +68,8 @@ export interface DifferenceOptions {
   /** The volume is a dump that has just been loaded, so no user has changed it. */
   isUnused: boolean;
   hasAllTargets: boolean;
+  /** The catalogue's tree lacks changes of another history, as after `rebuild --at`. */
+  hasOpenTips: boolean;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -145,6 +149,7 @@ export class Difference {
   private readonly suspectsChanges: boolean;
   private readonly isResumed: boolean;
   private readonly hasAllTargets: boolean;
+  private readonly hasOpenTips: boolean;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
@@ -154,7 +159,7 @@ export class Difference {
   private readonly slots: Gate;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate, isResumed, isUnused, hasAllTargets }: DifferenceOptions) {
+    { base, isLate, isResumed, isUnused, hasAllTargets, hasOpenTips }: DifferenceOptions) {
     this.lines = new RowLookup(ctx, LINE_PARTS);
     this.stats = new RowLookup(ctx);
     this.slots = new Gate(ctx.tuning.fileParallel);
@@ -163,6 +168,7 @@ export class Difference {
     this.isResumed = isResumed;
     this.isUnused = isUnused;
     this.hasAllTargets = hasAllTargets;
+    this.hasOpenTips = hasOpenTips;
     this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
@@ -271,11 +277,17 @@ export class Difference {
   }
 
   /**
-   * Whether the only copy of an offline file may be on an unreachable target. A rebuild leaves such
-   * a file out, so its absence from the rebuilt volume's catalogue proves no deletion.
+   * Whether a rebuild may have left an inode out, so that its absence from the rebuilt volume's
+   * catalogue proves no deletion. The only copy of an offline file may be on an unreachable target.
+   * Whatever the base lacks, or has without a copy, may be only in an open tip.
    */
-  mayBeLeftOut(own: InodeLine): boolean {
-    return this.fork.isRenumbered && !this.hasAllTargets && own.unrecorded === true;
+  async mayBeLeftOut(own: InodeLine): Promise<boolean> {
+    if (!this.fork.isRenumbered) return false;
+    if (!this.hasAllTargets && own.unrecorded === true) return true;
+    if (!this.hasOpenTips || this.isLate) return false;
+
+    const was = await this.baseLineOf(own);
+    return was === null || (isUncopied(was) && recordsOf(was).length === 0);
   }
 
   /** Whether a user may have made a file immutable since the fork. See also `conflicts`. */
@@ -496,7 +508,7 @@ export class Difference {
     if (this.shared.has(Number(ino)) || this.superseded.has(Number(ino))) return [];
     const paths = await userPaths(this.ctx.volume, ino);
     const own = paths.length === 0 ? null : await this.lineOf(ino);
-    if (own === null || this.mayBeLeftOut(own) || await this.isLocal(own)) return [];
+    if (own === null || await this.mayBeLeftOut(own) || await this.isLocal(own)) return [];
 
     const deleted: Newer[] = [];
     for (const path of paths) {

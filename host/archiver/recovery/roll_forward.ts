@@ -239,7 +239,7 @@ export class RollForward {
     // The other names of an inode that is up to date were made in this volume.
     const stays = difference.shared.has(own.ino)
       ? own.links.length === 1 || !difference.outdated.has(own.ino)
-      : difference.mayBeLeftOut(own) || await this.isUsersWork(own, place, null);
+      : await difference.mayBeLeftOut(own) || await this.isUsersWork(own, place, null);
     if (stays) return;
     await this.checkNotProtected(own);
     if (isDirectory(own)) {
