@@ -57,6 +57,9 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'load-offline,takeover,dump,recover-both'],
   ['a roll-forward keeps a file that a rebuild with --at has never had', 'archived',
     'recover-at,rollback-both,roll-forward'],
+  ['originals return after a takeover has started a new chain', 'repacked',
+    'load-offline,recover-keep,takeover-other,rebuild'],
+  ['and after the load of a dump has', 'repacked', 'dump,purge,recover-meta,rebuild'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

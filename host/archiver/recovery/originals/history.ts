@@ -6,7 +6,7 @@
  *
  * Invariants
  *   - a part is named by its index in `parts`; the index after the last stands for the volume
- *   - only the last chain counts, because inode numbers are valid within one chain
+ *   - only the last chain up to the head counts, because inode numbers are valid within one chain
  */
 import { joinSorted } from '../../../util/join.js';
 import { decoded } from '../../catalogue/earlier.js';
@@ -16,8 +16,9 @@ import type { InodeLine } from '../../catalogue/line.js';
 import { inoOfLine } from '../../catalogue/line.js';
 import type { Lineage } from '../../catalogue/lineage.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
-import { offsetOf } from '../../catalogue/positions.js';
+import { offsetOf, timelinesOf } from '../../catalogue/positions.js';
 import { replay, validLines } from '../../catalogue/replay.js';
+import { includes } from '../../catalogue/tips.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../../spill/sorter.js';
 import { SpillTable } from '../../spill/spill_table.js';
@@ -50,6 +51,23 @@ export function noteUnreadable(recovery: Recovery, { number }: ListedPart): void
 export function lineageOf({ history }: Recovery, head: ListedPart): Lineage {
   return history.filter((part) =>
     offsetOf(part) === offsetOf(head) && (part.number < head.number || part.id === head.id));
+}
+
+/** The last part of each earlier chain that `head` includes, since a time. The newest is first. */
+export async function earlierChainEnds({ store, tips }: Recovery, head: ListedPart,
+  sinceMs: number): Promise<ListedPart[]> {
+  const origin = await tips.originAt(head.id);
+  const timelines = timelinesOf(store.parts.filter(({ id }) => includes(origin, id)));
+
+  const ends: ListedPart[] = [];
+  for (const [i, parts] of timelines.entries()) {
+    const [end, next] = [parts.at(-1), timelines[i + 1]?.[0]];
+    if (end === undefined || next === undefined || end.timeMs < sinceMs) continue;
+
+    const startsChain = offsetOf(next) !== offsetOf(end) || await tips.previousOf(next.id) === null;
+    if (startsChain) ends.unshift(end);
+  }
+  return ends;
 }
 
 /** The stored rows are `INODE PART POSITION LINE`, without the spaces. */
