@@ -132,6 +132,15 @@ void t.test('a dump gets the file that a late roll-forward has kept', async (t) 
   t.equal(volume.tree.get('public'), 'public.1', 'as in the volume that was lost');
 });
 
+void t.test('a roll-forward with gaps keeps both names of a renamed file', async (t) => {
+  const explorer = newExplorer();
+  const { mount } = await explorer.runSequence('lagging',
+    ['work', 'rollback-meta', 'roll-forward', 'work']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.equal(mount.find('final').ino, mount.find('draft').ino);
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

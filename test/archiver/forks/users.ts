@@ -87,12 +87,14 @@ export function isIntact({ versions, volume }: World, path: string): boolean {
 
 /** One change of each kind, as far as the volume has the files for it. */
 export async function changeFiles(world: World): Promise<void> {
-  const { versions, volume } = world;
+  const { versions } = world;
 
   const victim = ['erased', 'thesis', 'released'].find((path) => isIntact(world, path));
   if (victim !== undefined) remove(world, victim);
 
-  if (isIntact(world, 'draft') && !volume.tree.has('final')) rename(world, 'draft', 'final');
+  // The tree has one name for each inode, and rename(2) ignores two hard links of one file.
+  const isNameFree = world.mount.lookup('final') === undefined;
+  if (isIntact(world, 'draft') && isNameFree) rename(world, 'draft', 'final');
 
   const hasDirectory = world.mount.lookup('staff') !== undefined;
   if (hasDirectory) chmod(world, 'staff', 0o700);
