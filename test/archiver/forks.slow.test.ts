@@ -6,6 +6,7 @@ import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
+import { restored } from './forks/observe.js';
 import { START_NAMES } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
 import type { World } from './forks/world.js';
@@ -139,6 +140,18 @@ void t.test('a roll-forward with gaps keeps both names of a renamed file', async
 
   t.strictSame(explorer.findings.lines(), []);
   t.equal(mount.find('final').ino, mount.find('draft').ino);
+});
+
+void t.test('the originals of an unverified file stay deleted, and can be restored', async (t) => {
+  const explorer = newExplorer();
+  const world = await explorer.runSequence('repacked', ['dump', 'rollback-data', 'recover-meta']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.equal(world.status, 4);
+  t.notOk(world.volume.tree.has('lab/run/results'));
+
+  const { tree } = await restored(world, world.past.atMs);
+  t.equal(tree.get('lab/run/results'), 'lab-run-results.1');
 });
 
 // The number of writes before the policy is stored can change, so this kills after each of them.
