@@ -61,6 +61,10 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['originals return after a takeover has started a new chain', 'repacked',
     'load-offline,recover-keep,takeover-other,rebuild'],
   ['and after the load of a dump has', 'repacked', 'dump,purge,recover-meta,rebuild'],
+  ['a purged file that a rollback has brought back gets a new copy', 'repacked',
+    'purge,rollback-both,recover-keep,recover-data'],
+  ['also from the agent, if adopt has published nothing', 'repacked',
+    'purge,rollback-both,adopt,agent,recover-data'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
