@@ -174,6 +174,31 @@ void t.test('a purged file does not stand in for a new one without a copy', asyn
   t.strictSame(filesWithSecret(loaded), []);
 });
 
+for (const rebuiltAt of ['before', 'after']) {
+  void t.test(`a rebuild from ${rebuiltAt} a purge does not keep the file in a dump`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await fill(s);
+    // The last part that the dump shares with the archive lacks this name.
+    s.mount.rename('x', 'y');
+    const loaded = dumpOf(s);
+    const beforeMs = await archive(s);
+    s.mount.unlink('y');
+    await assertErased(t, s, 'y');
+    const afterMs = await archive(s);
+    await s.write('late');
+    await archive(s);
+
+    const { mount } = await rebuildIn(s, { atMs: rebuiltAt === 'before' ? beforeMs : afterMs });
+    await takeover(s, mount.volume());
+    await archive(s, mount);
+
+    t.hasStrict(await adoptIn(s, loaded, { rollForward: true }),
+      { rolledForward: { isLate: false } });
+    t.ok(loaded.lookup('y') === undefined);
+    t.strictSame([filesWithSecret(loaded), await holders(s)], [[], []]);
+  });
+}
+
 void t.test('a directory that is removed after a purge returns without that file', async (t) => {
   const s = await Scene.start(TWO + ON_DEMAND);
   s.mount.mkdir('d');

@@ -25,6 +25,7 @@ import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
+import type { Holdings } from '../restore/holdings.js';
 import { withoutAgentChanges } from '../restore/recovered_pins.js';
 import { namesOf } from '../restore/report.js';
 import type { Item, Step, Steps } from '../restore/steps.js';
@@ -39,6 +40,7 @@ import { typeOf } from '../volume/file_type.js';
 import { RowLookup, tasksAhead } from '../volume/row_pages.js';
 import type { Fork } from './fork.js';
 import { provesDeletions } from './fork.js';
+import { isPurgedFile } from './purged_files.js';
 import { userPaths } from './quarantine.js';
 
 const ASIDE_SUFFIX = /\.before-roll-forward\.\d+(?=\/|$)/g;
@@ -70,6 +72,8 @@ export interface DifferenceOptions {
   hasAllTargets: boolean;
   /** The catalogue's tree lacks changes of another history, as after `rebuild --at`. */
   hasOpenTips: boolean;
+  /** Has the purge marks. A late comparison needs none. */
+  holdings: Holdings | null;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -150,6 +154,7 @@ export class Difference {
   private readonly isResumed: boolean;
   private readonly hasAllTargets: boolean;
   private readonly hasOpenTips: boolean;
+  private readonly holdings: Holdings | null;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
@@ -159,7 +164,8 @@ export class Difference {
   private readonly slots: Gate;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate, isResumed, isUnused, hasAllTargets, hasOpenTips }: DifferenceOptions) {
+    { base, isLate, isResumed, isUnused, hasAllTargets, hasOpenTips, holdings }:
+    DifferenceOptions) {
     this.lines = new RowLookup(ctx, LINE_PARTS);
     this.stats = new RowLookup(ctx);
     this.slots = new Gate(ctx.tuning.fileParallel);
@@ -169,6 +175,7 @@ export class Difference {
     this.isUnused = isUnused;
     this.hasAllTargets = hasAllTargets;
     this.hasOpenTips = hasOpenTips;
+    this.holdings = holdings;
     this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
@@ -279,12 +286,14 @@ export class Difference {
   /**
    * Whether a rebuild may have left an inode out, so that its absence from the rebuilt volume's
    * catalogue proves no deletion. The only copy of an offline file may be on an unreachable target.
-   * Whatever the base lacks, or has without a copy, may be only in an open tip.
+   * Whatever the base lacks, or has without a copy, may be only in an open tip. A purge mark
+   * proves the deletion.
    */
   async mayBeLeftOut(own: InodeLine): Promise<boolean> {
     if (!this.fork.isRenumbered) return false;
     if (!this.hasAllTargets && own.unrecorded === true) return true;
     if (!this.hasOpenTips || this.isLate) return false;
+    if (this.holdings !== null && await isPurgedFile(this.holdings, own)) return false;
 
     const was = await this.baseLineOf(own);
     return was === null || (isUncopied(was) && recordsOf(was).length === 0);

@@ -19,9 +19,7 @@
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import {
-  currentRecord, hasData, isWrittenAfter, recordsOf, xattrMap,
-} from '../catalogue/records.js';
+import { currentRecord, hasData, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Pins } from '../restore/copy_references.js';
 import { unless } from '../restore/directory.js';
 import type { Holdings } from '../restore/holdings.js';
@@ -38,7 +36,6 @@ import { inParent, joinPath, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import type { Leaf } from '../restore/versions.js';
 import { differsFrom } from '../stage/conflict.js';
-import { containerTimeMs } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
@@ -46,6 +43,7 @@ import { STATE_DIR } from '../volume/state_paths.js';
 import { provesDeletions } from './fork.js';
 import type { Difference } from './newer.js';
 import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
+import { isPurgedFile } from './purged_files.js';
 import type { Quarantine } from './quarantine.js';
 import { userPaths } from './quarantine.js';
 
@@ -65,15 +63,6 @@ export interface AdoptedTree {
 }
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
-
-/**
- * False if the record may be another file's. After `restore --released`, its container is older
- * than the file, and a merge hides that age.
- */
-function wasCopiedFrom({ crtime }: InodeLine, { segments, was }: FileRecord): boolean {
-  return was === undefined &&
-    segments.every(({ container }) => containerTimeMs(container) >= crtime / 1_000_000n);
-}
 
 export class RollForward {
   private readonly movedAside: { ino: number; place: Place }[] = [];
@@ -217,18 +206,8 @@ export class RollForward {
     if (difference.shared.has(Number(ino)) || !difference.outdated.has(successor.ino)) return false;
 
     const own = await difference.lineOf(ino);
-    return own !== null && own.crtime !== successor.crtime && await this.isPurged(own);
-  }
-
-  /** A purge covers all versions of a file, so an earlier copy of that file shows it too. */
-  private async isPurged(own: InodeLine): Promise<boolean> {
-    const current = currentRecord(own);
-    const made = recordsOf(own).filter((record) => wasCopiedFrom(own, record));
-    for (const record of current === null ? made : [current, ...made]) {
-      const purgedMs = await this.tree.holdings.purgedMs(record);
-      if (purgedMs !== null && !isWrittenAfter(own, purgedMs)) return true;
-    }
-    return false;
+    return own !== null && own.crtime !== successor.crtime &&
+      await isPurgedFile(this.tree.holdings, own);
   }
 
   private async remove(directory: TreeDirectory, name: Buffer, place: Place): Promise<void> {
@@ -331,8 +310,8 @@ export class RollForward {
   }
 
   private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {
-    const [{ pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
-    if (typeOf(own) !== 'file' || !hasData(own) || await this.isPurged(own)) return;
+    const [{ holdings, pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
+    if (typeOf(own) !== 'file' || !hasData(own) || await isPurgedFile(holdings, own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
     if ((isCopied && !await this.hasOtherBytes(own, record)) || await this.isLost(own)) return;
 
