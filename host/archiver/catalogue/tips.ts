@@ -106,6 +106,12 @@ export class Tips {
     return (await this.header(id))?.previous;
   }
 
+  /** Whether a part is readable, and its chain has listed every inode by then. */
+  async isComplete(id: string): Promise<boolean> {
+    const header = await this.header(id);
+    return header?.base != null && header.partial !== true;
+  }
+
   /** Whether another part of its timeline has the same number. */
   hasTwin(id: string): boolean {
     this.idsByPlace ??= Map.groupBy(this.store.parts.map(({ id }) => id), placeOf);

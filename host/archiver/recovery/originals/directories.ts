@@ -160,6 +160,7 @@ export class Directories {
       life.formers.push({ ino, part, parent: link?.dir, name: link?.name.toString('latin1') ?? '',
         permissions: permissionsOf(inode), changedMs: msOf(inode.ctime) });
     }
+    if (this.tree.unrecorded?.inodes.has(ino) === true) life.isDeleted = true;
     if (this.tree.ahead === null) return life;
 
     const own = await lineOf(this.tree.volume, ino);

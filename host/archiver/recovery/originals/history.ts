@@ -5,7 +5,8 @@
  * only the lines of those inodes are sorted and decoded.
  *
  * Invariants
- *   - a part is named by its index in `parts`; the index after the last stands for the volume
+ *   - a part is named by its index in `parts`; the index after the last stands for the volume,
+ *     or for the first base of the next chain
  *   - only the last chain up to the head counts, because inode numbers are valid within one chain
  */
 import { joinSorted } from '../../../util/join.js';
@@ -18,6 +19,7 @@ import type { Lineage } from '../../catalogue/lineage.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
 import { offsetOf, timelinesOf } from '../../catalogue/positions.js';
 import { replay, validLines } from '../../catalogue/replay.js';
+import type { Tips } from '../../catalogue/tips.js';
 import { includes } from '../../catalogue/tips.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../../spill/sorter.js';
@@ -53,21 +55,43 @@ export function lineageOf({ history }: Recovery, head: ListedPart): Lineage {
     offsetOf(part) === offsetOf(head) && (part.number < head.number || part.id === head.id));
 }
 
-/** The last part of each earlier chain that `head` includes, since a time. The newest is first. */
+export interface ChainEnd {
+  end: ListedPart;
+  /** It completes the first base of a chain that has started from the tree of `end`. */
+  nextBase?: ListedPart;
+}
+
+async function firstBaseOf(tips: Tips, parts: readonly ListedPart[]):
+Promise<ListedPart | undefined> {
+  for (const part of parts) {
+    if (await tips.isComplete(part.id)) return part;
+  }
+  return undefined;
+}
+
+/** The earlier chains that `head` includes, for the deletions since a time. The newest is first. */
 export async function earlierChainEnds({ store, tips }: Recovery, head: ListedPart,
-  sinceMs: number): Promise<ListedPart[]> {
+  sinceMs: number): Promise<ChainEnd[]> {
   const origin = await tips.originAt(head.id);
   const timelines = timelinesOf(store.parts.filter(({ id }) => includes(origin, id)));
 
-  const ends: ListedPart[] = [];
+  const ends = new Map<ListedPart, ChainEnd>();
   for (const [i, parts] of timelines.entries()) {
-    const [end, next] = [parts.at(-1), timelines[i + 1]?.[0]];
-    if (end === undefined || next === undefined || end.timeMs < sinceMs) continue;
+    const [end, next] = [timelines[i - 1]?.at(-1), parts[0]];
+    if (end === undefined || next === undefined) continue;
+    if (Math.max(end.timeMs, parts.at(-1)?.timeMs ?? 0) < sinceMs) continue;
+    if (offsetOf(next) === offsetOf(end) && await tips.previousOf(next.id) !== null) continue;
+    if (end.timeMs >= sinceMs) ends.set(end, { end });
 
-    const startsChain = offsetOf(next) !== offsetOf(end) || await tips.previousOf(next.id) === null;
-    if (startsChain) ends.unshift(end);
+    const nextBase = await firstBaseOf(tips, parts);
+    if (nextBase === undefined || nextBase.timeMs < sinceMs) continue;
+
+    // `end` can have been an open tip at that time.
+    const start = await tips.originOf(next.id);
+    const source = timelines.slice(0, i).flat().findLast(({ id }) => includes(start, id));
+    if (source !== undefined) ends.set(source, { end: source, nextBase });
   }
-  return ends;
+  return [...ends.values()].sort((a, b) => b.end.position - a.end.position);
 }
 
 /** The stored rows are `INODE PART POSITION LINE`, without the spaces. */
@@ -170,10 +194,13 @@ export class History {
     return new InodeStates(table, this.firstPart, this.regularParts);
   }
 
-  /** Adds the state in a volume that is ahead of its catalogue. */
+  /** Adds the state in a volume that is ahead of its catalogue, or a deletion after the chain. */
   async withPresent(states: readonly State[]): Promise<readonly State[]> {
-    const { ahead, volume } = this.tree;
+    const { ahead, unrecorded, volume } = this.tree;
     const last = states.at(-1)?.inode;
+    if (last != null && unrecorded?.inodes.has(last.ino) === true) {
+      return [...states, { part: this.parts.length, inode: null }];
+    }
     if (ahead === null || last == null || ahead.repaired.has(last.ino)) return states;
 
     return [...states, { part: this.parts.length, inode: await lineOf(volume, last.ino) }];

@@ -142,13 +142,15 @@ async function addFromVolume(volume: Volume, snapshot: Namespace, windows: Windo
   }
 }
 
-export async function findUnlinked(recovery: Recovery, { volume, head, ahead }: RecoveredTree,
-  windows: Windows): Promise<Unlinked> {
+export async function findUnlinked(recovery: Recovery, tree: RecoveredTree, windows: Windows):
+Promise<Unlinked> {
+  const { volume, head, ahead, unrecorded } = tree;
   const lineage = lineageOf(recovery, head);
 
   const inodes = new InoBitmap();
   const base = await addFromParts(recovery, lineage.parts, windows.all, inodes);
   if (ahead !== null) await addFromVolume(volume, ahead.snapshot, windows, inodes);
+  for (const ino of unrecorded?.inodes ?? []) inodes.add(ino);
 
   return { inodes, lineage: lineage.filter(({ number }) => number >= base) };
 }
