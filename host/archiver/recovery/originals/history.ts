@@ -61,10 +61,15 @@ export interface ChainEnd {
   nextBase?: ListedPart;
 }
 
-async function firstBaseOf(tips: Tips, parts: readonly ListedPart[]):
+/** @returns undefined if the first base is unfinished, or was complete before `sinceMs` */
+async function firstBaseOf(tips: Tips, parts: readonly ListedPart[], sinceMs: number):
 Promise<ListedPart | undefined> {
+  // The loop reads every part of that base, which an ordinary recovery must not wait for.
+  const earlier = parts.findLast(({ timeMs }) => timeMs < sinceMs);
+  if (earlier !== undefined && await tips.isComplete(earlier.id)) return undefined;
+
   for (const part of parts) {
-    if (await tips.isComplete(part.id)) return part;
+    if (await tips.isComplete(part.id)) return part.timeMs < sinceMs ? undefined : part;
   }
   return undefined;
 }
@@ -83,8 +88,8 @@ export async function earlierChainEnds({ store, tips }: Recovery, head: ListedPa
     if (offsetOf(next) === offsetOf(end) && await tips.previousOf(next.id) !== null) continue;
     if (end.timeMs >= sinceMs) ends.set(end, { end });
 
-    const nextBase = await firstBaseOf(tips, parts);
-    if (nextBase === undefined || nextBase.timeMs < sinceMs) continue;
+    const nextBase = await firstBaseOf(tips, parts, sinceMs);
+    if (nextBase === undefined) continue;
 
     // `end` can have been an open tip at that time.
     const start = await tips.originOf(next.id);

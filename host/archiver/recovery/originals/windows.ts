@@ -40,6 +40,8 @@ const olderKey = (directory: string): string => `/${directory}`;
 export class Windows {
   /** The windows of all scopes: ascending and disjoint. */
   readonly all: Period[] = [];
+  /** The start of the first window of a lost file. Those of older files return nothing. */
+  firstLostMs = Infinity;
   /** The scopes, by their inode numbers in the volume. */
   readonly scopes = new InoBitmap();
   /** The same for the directories of the older files. */
@@ -65,6 +67,7 @@ export class Windows {
     if (this.place({ paths: [bytesOf(path)], ...inode }).copies.length === 0) return;
 
     const window = windowOf(inode);
+    this.firstLostMs = Math.min(this.firstLostMs, window.fromMs);
     await this.added.add([startOf(window)], [window, path]);
   }
 
