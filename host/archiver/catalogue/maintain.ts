@@ -68,7 +68,7 @@ export interface Maintained {
 /** Whether a background part may still be on its way to the targets that lack it. */
 export function isUploading(d: CatalogueDeps, entry: PartEntry | null): boolean {
   return entry?.background === true && !entry.confirmed &&
-    !isOlder(entry.timeMs, nowMs(d.clock), HOUR_MS);
+    !isOlder(entry.timeMs, nowMs(d.clock), d.uploadMs ?? HOUR_MS);
 }
 
 /** One pass: `repair`, then `expire`. */

@@ -60,7 +60,7 @@ export interface Effects {
   /** For the large tables of a pass. Without it, they stay in memory. */
   scratch?: Scratch;
   tuning?: Partial<Tuning>;
-  catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
+  catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs' | 'uploadMs'>;
   /** Without it, the keeper writes no index of the catalogue. */
   index?: { scratch: Scratch; freeBytes?: () => Promise<number>; limits?: Partial<IndexLimits> };
 }

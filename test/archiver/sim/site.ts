@@ -257,6 +257,7 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
         ...this.seed % 2 === 1 && { spillChars: 300, searchFiles: 2, manyContainers: 1 } },
       scratch: memoryScratch,
       catalogue: { limits: { inodes: 12, removals: 5, smallDirectoryBytes: 4, sliceInodes: 4 },
+        uploadMs: TUNING.abandonMs,
         baseIntervalMs: 70_000 },
       openTarget: ({ name }) => targets.get(name) as MemoryTarget,
     };
