@@ -18,7 +18,10 @@ const TESTS = {
   'bad/registers_nothing': '',
   'teardown/throws': "t.pass(); t.teardown(async () => { throw new Error('the cause'); });",
   'handles/closes': "await (await fs.promises.open('/dev/null')).close(); t.pass();",
-  'handles/leaks': "import { open } from 'fs/promises'; void open('/dev/null'); t.pass();",
+  // An earlier garbage collection would add Node's own error.
+  'handles/leaks': `import { open } from 'fs/promises'; t.pass();
+    void open('/dev/null').then((handle) => { globalThis.kept = handle; });
+    process.prependListener('exit', () => { delete globalThis.kept; });`,
   'handles/child_leaks': `import { spawnSync } from 'child_process';
     spawnSync(process.execPath, ['-e', 'void fs.promises.open("/dev/zero")']); t.pass();`,
 };
