@@ -310,7 +310,8 @@ export class RollForward {
   }
 
   private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {
-    const [{ holdings, pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
+    const { holdings, pins, quarantine, recovery } = this.tree;
+    const record = currentRecord(own);
     if (typeOf(own) !== 'file' || !hasData(own) || await isPurgedFile(holdings, own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
     if ((isCopied && !await this.hasOtherBytes(own, record)) || await this.isLost(own)) return;

@@ -82,7 +82,8 @@ export async function earlierChainEnds({ store, tips }: Recovery, head: ListedPa
 
   const ends = new Map<ListedPart, ChainEnd>();
   for (const [i, parts] of timelines.entries()) {
-    const [end, next] = [timelines[i - 1]?.at(-1), parts[0]];
+    const end = timelines[i - 1]?.at(-1);
+    const next = parts[0];
     if (end === undefined || next === undefined) continue;
     if (Math.max(end.timeMs, parts.at(-1)?.timeMs ?? 0) < sinceMs) continue;
     if (offsetOf(next) === offsetOf(end) && await tips.previousOf(next.id) !== null) continue;
