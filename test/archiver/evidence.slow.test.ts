@@ -109,6 +109,28 @@ void t.test('a part that is lost on all targets is replaced in the same run', as
   t.ok(parts().length > 0);
 });
 
+void t.test('a target that garbles every read does not end the catalogue chain', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  const maintain = () => s.with((ctx) => ctx.catalogue.maintain({ keepMs: null }));
+  for (const key of [...s.far.objects.keys()]) if (key.startsWith('n/0')) s.far.objects.delete(key);
+  // The listing checks the marker, so the fault begins after it.
+  s.near.onStep = async ({ op, key }) => {
+    if (op === 'get' && key.startsWith('n/0')) s.near.corruptGets = true;
+  };
+
+  const garbled = await maintain();
+  s.near.onStep = null;
+  s.near.corruptGets = false;
+  t.has(garbled, { corrupt: 0, filled: 0 });
+  t.strictSame(garbled.lost, []);
+  t.match(garbled.errors, [/target near/]);
+  t.not((await s.status()).catalogue.baseMs, null, 'the base still counts');
+
+  t.ok((await maintain()).filled > 0, 'the parts are copied once they can be read');
+});
+
 void t.test('forget needs a copy that another target shows now', async (t) => {
   const s = await Scene.start(TWO + AT_ONCE);
   await s.write('a');

@@ -28,7 +28,7 @@ import { NO_CHAIN, firstNeeded } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { putPart } from './writer.js';
 
-/** A part that fails this many reads while its target answers is replaced like a corrupt one. */
+/** An object is corrupt if it fails this many reads while its target returns the marker. */
 const READ_ATTEMPTS = 3;
 /** After this many failed deletions in a row, a target is asked for no more in this pass. */
 const REFUSALS_MAX = 4;
@@ -202,10 +202,12 @@ export class Maintenance {
   private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {
     for (let attempt = 1; ; attempt++) {
       const read = await readReplica(replica, this.d.archiveId, id);
-      if (!verify || read instanceof Part || read.corrupt || read.needsKey === true ||
-        read.isOfTarget || await readMarker(replica.target).catch(() => null) === null) {
-        return read;
-      }
+      if (read instanceof Part || read.needsKey === true || read.isOfTarget) return read;
+      if (!verify && !read.corrupt) return read;
+
+      // A target that cannot return its marker either shows nothing about this object.
+      const owner = await readMarker(replica.target).catch(() => null);
+      if (owner !== this.d.archiveId) return { ...read, corrupt: false };
       if (attempt === READ_ATTEMPTS) return { ...read, corrupt: true };
     }
   }
