@@ -11,7 +11,7 @@ import type { TargetSpec } from '../../host/archiver/policy/policy.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { checkPolicyChange, readPolicy } from '../../host/archiver/commands/setup.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
-import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
+import { TargetError, UnavailableError, collect } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { makeLog } from '../../host/observe/log.js';
@@ -151,6 +151,49 @@ t.test('a key is replaced', async (t) => {
   }), /cannot read catalogue part 1: .*add the identity of/, 'a recovery names the key');
   s.secrets.set('/id', B.identity);
   t.strictSame(await stage(s, ['old']), ['done']);
+});
+
+t.test('status names a key that only parts in the middle of the catalogue need', async (t) => {
+  const s = await Scene.start(SECRET + ON_DEMAND);
+  s.secrets.set('/id', `${A.identity}\n${C.identity}`);
+  let dirCount = 0;
+  const writeParts = async (count: number): Promise<void> => {
+    for (let i = 0; i < count; i++) {
+      await s.mount.mkdir(`dir${dirCount++}`);
+      await s.once();
+    }
+  };
+  const changeKey = (next: typeof A, old: typeof A): Promise<unknown> =>
+    s.setPolicy(only(`compress: gzip, ${keysOf(next, B)}, trust: ${old.recipient}`) + ON_DEMAND);
+  const headerReads = async (): Promise<number> => {
+    let count = 0;
+    s.near.onStep = async ({ op, key, phase }) => {
+      if (op === 'get' && phase === 'begin' && key.startsWith('n/0')) count++;
+    };
+    await s.status();
+    return count;
+  };
+
+  await writeParts(2);
+  await changeKey(C, A);
+  await writeParts(1);
+  await changeKey(A, C);
+  await writeParts(8);
+
+  const { keys } = (await s.status()).targets[0] ?? {};
+  t.strictSame(new Set(keys?.needs), new Set([[A, B], [C, B]].map((set) =>
+    ({ recipients: set.map((key) => key.recipient).sort(), containers: 0, catalogue: true }))));
+
+  s.near.onStep = async ({ op, key }) => {
+    if (op === 'get' && key.startsWith('n/0')) throw new TargetError('refused', 'near', 'denied');
+  };
+  t.match(problemsOf(await s.status()).join(), /keep the old identity \(target near: denied/);
+  s.near.onStep = null;
+
+  await changeKey(C, A);
+  await writeParts(1);
+  const count = await headerReads();
+  t.ok(count > 0 && count < 8, `${count} headers show that the old identity is still needed`);
 });
 
 t.test('a corrupt byte costs only the files near it', async (t) => {

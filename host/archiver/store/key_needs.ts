@@ -2,13 +2,16 @@
  * Which keys the objects on the encrypted targets need, and whether a node has them.
  *
  * Containers have their recipients in the ledgers. Catalogue parts have them only in their headers,
- * and keys change rarely, so a bisection reads few of those.
+ * and keys change rarely, so a bisection reads few of those. It misses a key that was used between
+ * two periods of another one, so all headers are read before an old identity is shown as unneeded.
  *
  *   state: arc.keys   {policy,at,counts}   the audit's count of the containers from before `at`
  */
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { ContainerCodec } from '../codec/container_codec.js';
+import type { Keyring } from '../codec/keyring.js';
 import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
@@ -18,6 +21,8 @@ import { containerTimeMs, isReadable, ledgerDirs, ledgersIn } from '../state/led
 import { collect, failureOf, unlessMissing } from '../targets/target.js';
 import type { Context, Effects } from './context.js';
 import { walkLedgers } from './ledger_walk.js';
+
+const HEADER_READS_MAX = 16;
 
 /** Objects with the same recipients. The identity of any one of them decrypts these objects. */
 export interface KeyNeed {
@@ -90,16 +95,21 @@ function needOf({ needs }: TargetKeys, unsorted: readonly string[]): KeyNeed {
   return needs.at(-1) as KeyNeed;
 }
 
-/** Visits at least one part of each run of parts with the same recipients and writer. */
+/** @returns the writer and recipients of the part; null if it is missing or corrupt */
+async function addPart(keys: TargetKeys, sealed: SealedCatalogue, part: string):
+Promise<string | null> {
+  const seal = await sealed.describe(part).catch(unlessMissing);
+  if (seal === null) return null;
+
+  needOf(keys, seal.recipients).catalogue = true;
+  if (seal.problem !== null) keys.problems.push(seal.problem);
+  return `${seal.writer} ${seal.recipients.join()}`;
+}
+
+/** Bisects between parts that differ in their recipients or writer. */
 export async function addCatalogue(keys: TargetKeys, sealed: SealedCatalogue,
   parts: readonly string[]): Promise<void> {
-  const read = async (i: number): Promise<string | null> => {
-    const seal = await sealed.describe(parts[i] as string).catch(unlessMissing);
-    if (seal === null) return null;
-    needOf(keys, seal.recipients).catalogue = true;
-    if (seal.problem !== null) keys.problems.push(seal.problem);
-    return `${seal.writer} ${seal.recipients.join()}`;
-  };
+  const read = (i: number): Promise<string | null> => addPart(keys, sealed, parts[i] as string);
   const bisect = async (low: number, high: number, first: string | null, last: string | null):
   Promise<void> => {
     if (high - low < 2 || (first !== null && first === last)) return;
@@ -110,6 +120,41 @@ export async function addCatalogue(keys: TargetKeys, sealed: SealedCatalogue,
   };
   const end = parts.length - 1;
   if (end >= 0) await bisect(0, end, await read(0), await read(end));
+}
+
+/** Whether this node has an identity that `encrypt` omits, and the others meet all `needs`. */
+async function hasUnneededIdentity({ needs }: TargetKeys, keyring: Keyring): Promise<boolean> {
+  const identities = await keyring.identities().catch(() => []);
+  const current = identities.map(({ recipient }) => recipient)
+    .filter((recipient) => keyring.spec.recipients.includes(recipient));
+
+  return current.length < identities.length &&
+    needs.every(({ recipients }) => recipients.some((key) => current.includes(key)));
+}
+
+async function addTarget(keys: TargetKeys, { name, io, sealed, codec }: PooledTarget,
+  archive: string): Promise<void> {
+  const keyring = codec?.keys;
+  assert(sealed !== null && keyring != null, 'an encrypted target has a keyring');
+
+  try {
+    const { parts, listErrors: [listError] } = await PartStore.list([io], archive);
+    if (listError !== undefined) throw listError;
+
+    const objects = parts.flatMap((part) => part.replicas[0]?.key ?? []);
+    await addCatalogue(keys, sealed, objects);
+    if (!await hasUnneededIdentity(keys, keyring)) return;
+
+    await forEachLimit(objects, HEADER_READS_MAX, async (key) => {
+      await addPart(keys, sealed, key);
+    });
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    if (!await hasUnneededIdentity(keys, keyring)) return;
+
+    keys.problems.push(`target ${name}: cannot read which keys its catalogue needs, so keep the `
+      + `old identity (${asScoutfsError(e).message})`);
+  }
 }
 
 /**
@@ -132,13 +177,11 @@ Promise<Map<string, TargetKeys>> {
     needOf(keys, encoding.age?.recipients ?? []).containers += containers;
     check(keys, targets.find(({ name }) => name === target)?.codec?.checkKeyFor(encoding));
   }
-  for (const { name, io, sealed, codec } of targets) {
-    const keys = all.get(name);
-    if (keys === undefined || sealed === null) continue;
-    check(keys, codec?.keys?.writer());
-    const { parts } = await PartStore.list([io], ctx.archive.id);
-    await addCatalogue(keys, sealed, parts.flatMap((part) => part.replicas[0]?.key ?? []))
-      .catch((e: unknown) => { if (failureOf(e) === null) throw e; });
+  for (const target of targets) {
+    const keys = all.get(target.name);
+    if (keys === undefined) continue;
+    check(keys, target.codec?.keys?.writer());
+    await addTarget(keys, target, ctx.archive.id);
   }
   for (const [keys, result] of checks) {
     keys.problems = [...new Set([...keys.problems, await result ?? []].flat())];
