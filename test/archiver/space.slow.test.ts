@@ -342,11 +342,18 @@ class Faults {
   outages = 0;
   /** Since then, and until `endMs`, the manual allows ENOSPC because of a long fault. */
   long = { startMs: Infinity, endMs: Infinity };
+  /** The number of containers after a long outage. */
+  private storedCount: number | null = null;
   private readonly agents: SimVolume[];
 
   constructor(private readonly s: Scene, private readonly mounts: readonly SimMount[],
     private readonly below: (n: number) => number) {
     this.agents = mounts.map((mount) => this.startAgent(mount));
+  }
+
+  /** The target is down again, and the agents have made no progress since its long outage. */
+  get isOutageContinued(): boolean {
+    return this.s.near.failing !== null && this.s.containers().length === this.storedCount;
   }
 
   async run(hasLongFault: boolean, isOver: () => boolean): Promise<void> {
@@ -362,6 +369,7 @@ class Faults {
         s.near.failing = 'down';
         await clock.sleep(isLong ? 3 * MINUTE_MS : below(20_000));
         s.near.failing = null;
+        if (isLong) this.storedCount = s.containers().length;
       } else {
         this.kills++;
         const victims = isLong ? [0, 1] : [below(2)];
@@ -397,7 +405,7 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
       const bytes = (1 + below(80)) * KIB;
       const result = await put(s, name, bytes, mounts[writer % 2]);
       const [atMs, { startMs, endMs }] = [s.clock.monotonicMs(), faults.long];
-      const mayFail = isPinning || (atMs > startMs && atMs < endMs);
+      const mayFail = isPinning || (atMs > startMs && atMs < endMs) || faults.isOutageContinued;
       if (result === 'ok') written.push([name, bytes]);
       else if (result !== 'ENOSPC' || !mayFail) problems.push(`${name}: ${result}`);
       await s.clock.sleep(below(result === 'ok' || isPinning ? 500 : 30_000));
