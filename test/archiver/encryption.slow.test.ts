@@ -188,6 +188,8 @@ t.test('status names a key that only parts in the middle of the catalogue need',
     if (op === 'get' && key.startsWith('n/0')) throw new TargetError('refused', 'near', 'denied');
   };
   t.match(problemsOf(await s.status()).join(), /keep the old identity \(target near: denied/);
+  await s.setPolicy(only(`compress: gzip, ${keysOf(A, B)}, trust: [${C.recipient}, ${B.recipient}]`)
+    + ON_DEMAND);
   s.near.onStep = null;
 
   await changeKey(C, A);

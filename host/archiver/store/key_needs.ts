@@ -133,7 +133,7 @@ async function hasUnneededIdentity({ needs }: TargetKeys, keyring: Keyring): Pro
 }
 
 async function addTarget(keys: TargetKeys, { name, io, sealed, codec }: PooledTarget,
-  archive: string): Promise<void> {
+  archive: string, isForStatus: boolean): Promise<void> {
   const keyring = codec?.keys;
   assert(sealed !== null && keyring != null, 'an encrypted target has a keyring');
 
@@ -150,7 +150,8 @@ async function addTarget(keys: TargetKeys, { name, io, sealed, codec }: PooledTa
     });
   } catch (e) {
     if (failureOf(e) === null) throw e;
-    if (!await hasUnneededIdentity(keys, keyring)) return;
+    // A lost target must not block the change of policy that replaces it.
+    if (!isForStatus || !await hasUnneededIdentity(keys, keyring)) return;
 
     keys.problems.push(`target ${name}: cannot read which keys its catalogue needs, so keep the `
       + `old identity (${asScoutfsError(e).message})`);
@@ -159,9 +160,10 @@ async function addTarget(keys: TargetKeys, { name, io, sealed, codec }: PooledTa
 
 /**
  * The catalogue of a target that is down is left out.
- * @param mayBeOld reads only the ledgers that the last audit has not counted
+ * @param isForStatus reads only the ledgers that the last audit has not counted, and reports a
+ *   catalogue that is left out if an old identity depends on it
  */
-export async function keyNeeds(ctx: Context, targets: readonly PooledTarget[], mayBeOld = false):
+export async function keyNeeds(ctx: Context, targets: readonly PooledTarget[], isForStatus = false):
 Promise<Map<string, TargetKeys>> {
   const all = new Map(targets.filter((target) => target.sealed !== null)
     .map(({ name }): [string, TargetKeys] => [name, { needs: [], problems: [] }]));
@@ -170,7 +172,7 @@ Promise<Map<string, TargetKeys>> {
     checks.push([keys, Promise.resolve(attempt)
       .then(() => null, (e: unknown) => asScoutfsError(e).message)]);
   };
-  const counts = all.size === 0 ? [] : await keyCounts(ctx, mayBeOld);
+  const counts = all.size === 0 ? [] : await keyCounts(ctx, isForStatus);
   for (const { target, containers, encoding } of counts) {
     const keys = all.get(target);
     if (keys === undefined) continue;
@@ -181,7 +183,7 @@ Promise<Map<string, TargetKeys>> {
     const keys = all.get(target.name);
     if (keys === undefined) continue;
     check(keys, target.codec?.keys?.writer());
-    await addTarget(keys, target, ctx.archive.id);
+    await addTarget(keys, target, ctx.archive.id, isForStatus);
   }
   for (const [keys, result] of checks) {
     keys.problems = [...new Set([...keys.problems, await result ?? []].flat())];
