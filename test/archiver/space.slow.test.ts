@@ -342,8 +342,6 @@ class Faults {
   outages = 0;
   /** Since then, and until `endMs`, the manual allows ENOSPC because of a long fault. */
   long = { startMs: Infinity, endMs: Infinity };
-  /** The number of containers after a long outage. */
-  private storedCount: number | null = null;
   private readonly agents: SimVolume[];
 
   constructor(private readonly s: Scene, private readonly mounts: readonly SimMount[],
@@ -351,25 +349,27 @@ class Faults {
     this.agents = mounts.map((mount) => this.startAgent(mount));
   }
 
-  /** The target is down again, and the agents have made no progress since its long outage. */
-  get isOutageContinued(): boolean {
-    return this.s.near.failing !== null && this.s.containers().length === this.storedCount;
-  }
-
   async run(hasLongFault: boolean, isOver: () => boolean): Promise<void> {
     const { s, s: { clock }, below } = this;
+    let storedAfterLongOutage = null;
     for (let nr = 0; nr < 6; nr++) {
       await clock.sleep(below(nr === 0 ? 500 : 5000));
       while (!isOver() && this.mounts.every((m) => m.space.waits.count === 0)) await clock.sleep(50);
       if (isOver()) return;
       const isLong = hasLongFault && nr === 0;
+      const isOutage = below(3) === 0;
+      // An outage that begins before the agents have made progress continues the long one.
+      const isContinued = isOutage && s.containers().length === storedAfterLongOutage &&
+        clock.monotonicMs() < this.long.endMs;
       if (isLong) this.long.startMs = clock.monotonicMs();
-      if (below(3) === 0) {
+      if (isContinued) this.long.endMs = Infinity;
+
+      if (isOutage) {
         this.outages++;
         s.near.failing = 'down';
         await clock.sleep(isLong ? 3 * MINUTE_MS : below(20_000));
         s.near.failing = null;
-        if (isLong) this.storedCount = s.containers().length;
+        if (isLong) storedAfterLongOutage = s.containers().length;
       } else {
         this.kills++;
         const victims = isLong ? [0, 1] : [below(2)];
@@ -377,7 +377,7 @@ class Faults {
         await clock.sleep(isLong ? MINUTE_MS : below(5000));
         for (const i of victims) this.agents[i] = this.startAgent(this.mounts[i] as SimMount);
       }
-      if (isLong) this.long.endMs = clock.monotonicMs() + 30 * SECOND_MS;
+      if (isLong || isContinued) this.long.endMs = clock.monotonicMs() + 30 * SECOND_MS;
     }
   }
 
@@ -405,7 +405,7 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
       const bytes = (1 + below(80)) * KIB;
       const result = await put(s, name, bytes, mounts[writer % 2]);
       const [atMs, { startMs, endMs }] = [s.clock.monotonicMs(), faults.long];
-      const mayFail = isPinning || (atMs > startMs && atMs < endMs) || faults.isOutageContinued;
+      const mayFail = isPinning || (atMs > startMs && atMs < endMs);
       if (result === 'ok') written.push([name, bytes]);
       else if (result !== 'ENOSPC' || !mayFail) problems.push(`${name}: ${result}`);
       await s.clock.sleep(below(result === 'ok' || isPinning ? 500 : 30_000));
