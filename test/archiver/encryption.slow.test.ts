@@ -159,7 +159,7 @@ t.test('status names a key that only parts in the middle of the catalogue need',
   let dirCount = 0;
   const writeParts = async (count: number): Promise<void> => {
     for (let i = 0; i < count; i++) {
-      await s.mount.mkdir(`dir${dirCount++}`);
+      s.mount.mkdir(`dir${dirCount++}`);
       await s.once();
     }
   };
