@@ -406,6 +406,34 @@ void t.test('a large file is read once for all its hard links', async (t) => {
   t.strictSame(await site.compare(), ['differs one', 'differs two'], 'linked only in the volume');
 });
 
+void t.test('the paths of a file are not read for each of its many names', async (t) => {
+  const site = await Site.archived(t);
+  const { s } = site;
+  for (let nr = 0; nr < 300; nr++) {
+    s.mount.link('a', `a${nr}`);
+    fs.linkSync(site.path('a'), site.path(`a${nr}`));
+  }
+  await s.once();
+  fs.rmSync(site.path('a7'));
+  site.writeSource('a7', bytesOf('other'));
+
+  const volume = s.mount.volume();
+  volume.batch = null;
+  const paths = volume.paths.bind(volume);
+  let reads = 0;
+  volume.paths = (ino) => {
+    if (site.isWalking && ino === s.mount.find('a').ino) reads++;
+    return paths(ino);
+  };
+  t.strictSame(await site.compare(volume), ['differs a7'], 'each name is compared');
+  t.equal(site.same.length, 302);
+  t.equal(reads, 2, 'once for the comparison, and once for the evidence');
+
+  s.far.objects.delete(s.containers(s.far)[0] ?? '');
+  const lines = await site.compare();
+  t.equal(lines.filter((line) => line.startsWith('unarchived a')).length, 300);
+});
+
 void t.test('a lost catalogue that can be written again is not reported as out of date', async (t) => {
   const site = await Site.archived(t);
   for (const { objects } of [site.s.near, site.s.far]) {

@@ -18,6 +18,21 @@ import { toolProgress } from '../progress.js';
 import { FileArguments } from './files.js';
 import { amountText, withArchive, withProgress } from './session.js';
 
+const STALL_MS = 60_000;
+
+/** @returns a function for each tick, which warns after every minute without progress */
+function stallWarning(io: CommandIo): (path: Buffer | null, readBytes: number) => void {
+  let last: { path: Buffer | null; readBytes: number; atMs: number } | undefined;
+  return (path, readBytes) => {
+    const atMs = io.env.clock.monotonicMs();
+    if (path !== null && path === last?.path && readBytes === last.readBytes) {
+      if (atMs - last.atMs < STALL_MS) return;
+      io.err(`scoutfs: archive verify: no progress for a minute; waiting for ${quotedPath(path)}`);
+    }
+    last = { path, readBytes, atMs };
+  };
+}
+
 function cannotOpen(path: Buffer): (e: unknown) => never {
   return (e) => {
     const { errno } = asScoutfsError(e);
@@ -42,7 +57,10 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
     if (!dir.isDirectory() || dir.dev !== volume.root.dev) {
       throw errnoError('ENOTDIR', `${quotedPath(dirPath)} is not a directory of the volume`);
     }
-    await using source = await Directory.open(sourcePath).catch(cannotOpen(sourcePath));
+
+    const warnIfStalled = stallWarning(io);
+    await using source = await withProgress(io, () => { warnIfStalled(sourcePath, 0); },
+      () => Directory.open(sourcePath).catch(cannotOpen(sourcePath)));
 
     const counts =
       { same: 0, differs: 0, changed: 0, missing: 0, unarchived: 0, exempt: 0, unreadable: 0 };
@@ -59,9 +77,10 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
       }
     });
 
-    const problem = await withProgress(io,
-      (progress) => { progress.count('bytes of the source read', comparison.readBytes); },
-      () => comparison.run(source, paceOutput), toolProgress(io));
+    const problem = await withProgress(io, (progress) => {
+      progress.count('bytes of the source read', comparison.readBytes);
+      warnIfStalled(comparison.currentPath, comparison.readBytes);
+    }, () => comparison.run(source, paceOutput), toolProgress(io));
 
     const { same, ...others } = counts;
     const passed = problem === null && Object.values(others).every((count) => count === 0);

@@ -34,10 +34,7 @@ export interface ExpectedRange {
   sha256: string | null;
 }
 
-/** Names are latin1 strings, because cloning a small Buffer copies its whole pool. */
-export interface Expected extends InVolume {
-  dirFd: number;
-  name: string;
+export interface ExpectedInode extends InVolume {
   mode: number;
   rdev: bigint;
   target: string | null;
@@ -45,6 +42,13 @@ export interface Expected extends InVolume {
   mtimeNs: bigint;
   /** Null if the file is not to be read. */
   ranges: readonly ExpectedRange[] | null;
+}
+
+/** Names are latin1 strings, because cloning a small Buffer copies its whole pool. */
+export interface Expected {
+  dirFd: number;
+  name: string;
+  inode: ExpectedInode;
 }
 
 export type Difference = 'inVolume' | 'unstable' | 'type' | 'target' | 'rdev' | 'size' | 'bytes'
@@ -83,13 +87,13 @@ class EntryComparison {
     this.unreportedBytes = 0;
   }
 
-  compare(expected: Expected): Finding {
-    const path = Buffer.from(`${pathOfFd(expected.dirFd)}/${expected.name}`, 'latin1');
+  compare({ dirFd, name, inode }: Expected): Finding {
+    const path = Buffer.from(`${pathOfFd(dirFd)}/${name}`, 'latin1');
     let pathFd: number | undefined;
     try {
       pathFd = fs.openSync(path, O_PATH | O_NOFOLLOW);
       const stat = fs.fstatSync(pathFd, { bigint: true });
-      const difference = this.differenceOf(path, pathFd, stat, expected);
+      const difference = this.differenceOf(path, pathFd, stat, inode);
       return difference === null ? { version: `${stat.dev} ${stat.ino} ${stat.ctimeNs}` }
         : { difference };
     } catch (e) {
@@ -100,8 +104,8 @@ class EntryComparison {
     }
   }
 
-  private differenceOf(path: Buffer, pathFd: number, stat: fs.BigIntStats, expected: Expected):
-  Difference | null {
+  private differenceOf(path: Buffer, pathFd: number, stat: fs.BigIntStats,
+    expected: ExpectedInode): Difference | null {
     if (isInVolume(stat, expected)) return 'inVolume';
     if (((Number(stat.mode) ^ expected.mode) & S_IFMT) !== 0) return 'type';
 
@@ -177,12 +181,18 @@ class EntryComparison {
   }
 }
 
-/** Its progress is the number of bytes that it has read since the last report. */
-export const COMPARE_ENTRIES: Task<Expected[], Finding[]> = {
+/**
+ * Its progress is the number of bytes that it has read since the last report. `position` is shared
+ * memory for the index of the current entry, which the caller can read while a system call hangs.
+ */
+export const COMPARE_ENTRIES: Task<{ entries: Expected[]; position: Int32Array }, Finding[]> = {
   name: 'compare entries',
-  run(entries, { progress }) {
+  run({ entries, position }, { progress }) {
     const comparison = new EntryComparison(progress);
-    const findings = entries.map((expected) => comparison.compare(expected));
+    const findings = entries.map((expected, index) => {
+      Atomics.store(position, 0, index);
+      return comparison.compare(expected);
+    });
     comparison.reportProgress();
     return findings;
   },

@@ -2,9 +2,11 @@
  * A migration as docs/migrate.md describes it, to an encrypted bucket and to tape: the page's rsync
  * pass, and `archive verify --source`. `archiver/source` has the faults on a simulated volume.
  */
-import { execFile } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
+import { createInterface } from 'node:readline';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { parseExamples } from '../../lib/doc_examples.js';
@@ -89,14 +91,41 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     t.ok(rig.isOffline('old/film'));
   });
 
+  const fastClock = rig.path('fast_clock.cjs');
+  fs.writeFileSync(fastClock,
+    'const now = performance.now.bind(performance); performance.now = () => now() * 1000;');
+
   await t.test('a log gets progress lines', async (t) => {
-    const fastClock = rig.path('fast_clock.cjs');
-    fs.writeFileSync(fastClock,
-      'const now = performance.now.bind(performance); performance.now = () => now() * 1000;');
     const run = promisify(execFile)(process.execPath,
       ['-r', fastClock, rig.program, 'archive', 'verify', '--source', source, dir], { env: rig.env });
     t.match((await run).stderr, /^[\d.]+ \w*B of the source read/m);
   });
+
+  const hangs = [['moved/table', 'SIGINT'], ['moved', 'SIGTERM'], [source, 'SIGTERM']] as const;
+  for (const [path, signal] of hangs) {
+    await t.test(`a hung open of ${basename(path)} is named, and ends with ${signal}`, async (t) => {
+      const hang = rig.path('hang.cjs');
+      fs.writeFileSync(hang, `const fs = require('node:fs');
+        const { open, openSync } = fs;
+        const hangs = (path) => String(path).endsWith('/${basename(path)}') &&
+          !String(path).startsWith('${rig.mnt}');
+        fs.open = (path, ...rest) => hangs(path) || open(path, ...rest);
+        fs.openSync = (path, ...rest) => hangs(path)
+          ? Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0) : openSync(path, ...rest);
+        require('node:module').syncBuiltinESMExports();`);
+      const child = spawn(process.execPath,
+        ['-r', fastClock, '-r', hang, rig.program, 'archive', 'verify', '--source', source, dir],
+        { env: rig.env, timeout: 60_000, killSignal: 'SIGKILL' });
+      const exit = once(child, 'exit');
+
+      // With the fast clock, an entry that is only slow can be named once or twice.
+      let warnings = 0;
+      for await (const line of createInterface(child.stderr)) {
+        if (line.endsWith(`waiting for '${path}'`) && ++warnings === 5) child.kill(signal);
+      }
+      t.strictSame(await exit, [null, signal]);
+    });
+  }
 
   await t.test('differences are listed', async (t) => {
     inSource(`cp -a . ../saved; cp -a film new; rm device fifo; mknod device c 1 5; mknod fifo c 0 0

@@ -10,15 +10,17 @@
  *   - it follows no symlink below the source, and opens only regular files and directories
  *   - memory and descriptors are bounded by a few pages of the walk and one batch of entries
  */
-import type { Difference, Expected, Finding } from '../../../env/os/entry_comparison.js';
+import type { Difference, ExpectedInode } from '../../../env/os/entry_comparison.js';
 import { errnoError } from '../../../observe/errors.js';
 import { mapAhead } from '../../../util/async.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { Directory } from '../../restore/directory.js';
 import type { Context } from '../../store/context.js';
 import { missingDrives } from '../../store/drives.js';
 import type { FileView } from '../../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../../store/inspect.js';
 import { RowLookup } from '../../volume/row_pages.js';
+import type { Compare } from './contents.js';
 import { SOURCE_THREADS, SourceContents, coverFile } from './contents.js';
 import { checkEvidence, whyUnarchived, writeCatalogue } from './evidence.js';
 import type { Result, SourceEntry } from './outcome.js';
@@ -30,6 +32,9 @@ import type { Pair, Step } from './walk.js';
 import { SourceWalk } from './walk.js';
 
 const PARTS = { ...VIEW_PARTS, filesOnly: false, target: true };
+/** A row has all paths of its inode, so reading it for each of many names takes quadratic time. */
+const MANY_LINKS_MIN = 16;
+const PLANS_MAX = 10_000;
 
 const RESULTS: Record<Exclude<Difference, 'inVolume'>, Result> = {
   unstable: CHANGED_IN_SOURCE,
@@ -42,9 +47,18 @@ const RESULTS: Record<Exclude<Difference, 'inVolume'>, Result> = {
   wrongSize: { outcome: 'unreadable', reason: 'the source has more or fewer bytes than its size' },
 };
 
+/** What the volume expects of each name of an inode. */
+interface Plan {
+  inode: ExpectedInode;
+  nlink: number;
+  ifEqual: Result;
+}
+
 export class SourceComparison {
   private readonly contents: SourceContents;
   private readonly walk: SourceWalk;
+  /** Of the inodes that are being read, or have many names. `evidence.ts` detects a stale one. */
+  private readonly plans = new BoundedCache<bigint, Promise<Plan | null>>(PLANS_MAX);
 
   /** @param dir the directory of the volume that the source was copied to */
   constructor(private readonly ctx: Context, private readonly dir: { dev: bigint; ino: bigint },
@@ -56,6 +70,11 @@ export class SourceComparison {
   /** Of the source. */
   get readBytes(): number {
     return this.contents.readBytes;
+  }
+
+  /** The entry that has been in progress for the longest time. Null while targets are checked. */
+  get currentPath(): Buffer | null {
+    return this.contents.currentPath ?? this.walk.currentPath;
   }
 
   /**
@@ -124,10 +143,33 @@ export class SourceComparison {
     return Promise.all(entries);
   }
 
-  private async compareEntry({ path, ino, parent, name }: Pair, rows: RowLookup,
-    compare: (expected: Expected, nlink: number) => Promise<Finding>): Promise<Result> {
+  private async compareEntry({ path, ino, parent, name }: Pair, rows: RowLookup, compare: Compare):
+  Promise<Result> {
+    const plan = await this.sharedPlan(ino, rows);
+    if (plan === null) return MISSING;
+
+    const expected = { dirFd: parent.file.fd, name, inode: plan.inode };
+    const finding = await compare({ path, expected }, plan.nlink);
+
+    if ('version' in finding) return plan.ifEqual;
+    if ('errno' in finding) sourceError(errnoError(finding.errno));
+    if (finding.difference === 'inVolume') throw sourceInVolume(path);
+    return RESULTS[finding.difference];
+  }
+
+  private async sharedPlan(ino: bigint, rows: RowLookup): Promise<Plan | null> {
+    let plan: Plan | null = null;
+    try {
+      plan = await this.plans.getOrCompute(ino, () => this.readPlan(ino, rows));
+      return plan;
+    } finally {
+      if (plan === null || plan.nlink < MANY_LINKS_MIN) this.plans.delete(ino);
+    }
+  }
+
+  private async readPlan(ino: bigint, rows: RowLookup): Promise<Plan | null> {
     const row = await rows.get(ino);
-    if (row === null) return MISSING;
+    if (row === null) return null;
 
     const { mode, rdev, mtimeNs, ctimeNs, nlink } = row.posix;
     const view = inspectRow(this.ctx, row);
@@ -136,18 +178,13 @@ export class SourceComparison {
       row.posix.type === 'file' ? await this.planFile(view, size) : [SAME, null];
 
     const target = row.target?.toString('latin1') ?? null;
-    const finding = await compare({ dirFd: parent.file.fd, name, dev: this.dir.dev, ino, ctimeNs,
-      mode, rdev, target, size, mtimeNs, ranges }, nlink);
-
-    if ('version' in finding) return ifEqual;
-    if ('errno' in finding) sourceError(errnoError(finding.errno));
-    if (finding.difference === 'inVolume') throw sourceInVolume(path);
-    return RESULTS[finding.difference];
+    const inode = { dev: this.dir.dev, ino, ctimeNs, mode, rdev, target, size, mtimeNs, ranges };
+    return { inode, nlink, ifEqual };
   }
 
   /** @returns the result if the source is equal, and what to compare of its data */
   private async planFile(view: FileView | null, size: number):
-  Promise<[Result, Expected['ranges']]> {
+  Promise<[Result, ExpectedInode['ranges']]> {
     if (view === null) return [MISSING, null];
     if (size === 0) return [{ outcome: 'same', file: { size, record: null } }, []];
 

@@ -37,6 +37,18 @@ export function coverFile(size: number, checksums: readonly ExpectedRange[]): Ex
   return ranges;
 }
 
+/** An entry of the source, and its path for messages. */
+interface Request {
+  path: Buffer;
+  expected: Expected;
+}
+
+export type Compare = (request: Request, nlink: number) => Promise<Finding>;
+
+function withRanges({ path, expected }: Request, ranges: ExpectedRange[] | null): Request {
+  return { path, expected: { ...expected, inode: { ...expected.inode, ranges } } };
+}
+
 const versionOf = (finding?: Finding): string | null =>
   (finding !== undefined && 'version' in finding ? finding.version : null);
 
@@ -46,6 +58,8 @@ export class SourceContents {
   private readonly threads: Pipeline;
   /** The last comparison of each large file with hard links. */
   private readonly linked = new BoundedCache<string, Promise<Finding>>(LINKED_FILES_MAX);
+  /** The running jobs, oldest first. */
+  private readonly jobs = new Set<{ requests: Request[]; position: Int32Array }>();
 
   constructor(private readonly ctx: Context) {
     const limits = { threadsMax: SOURCE_THREADS, jobBytesMin: 0, startBytes: 0 };
@@ -53,14 +67,19 @@ export class SourceContents {
     this.threads = new Pipeline(workers && { workers });
   }
 
+  /** The entry that the oldest job has reached. */
+  get currentPath(): Buffer | null {
+    const [job] = this.jobs;
+    return job?.requests[Atomics.load(job.position, 0)]?.path ?? null;
+  }
+
   /** @returns a function whose concurrent calls for small entries share a job */
-  startPage(): (expected: Expected, nlink: number) => Promise<Finding> {
-    const small = new Coalescer(Infinity, (entries: Expected[]) => this.run(entries));
-    return (expected, nlink) => {
-      if (expected.ranges === null || expected.size < LARGE_BYTES_MIN) {
-        return small.request(expected);
-      }
-      return nlink > 1 ? this.compareLinked(expected) : this.compareLarge(expected);
+  startPage(): Compare {
+    const small = new Coalescer(Infinity, (requests: Request[]) => this.run(requests));
+    return (request, nlink) => {
+      const { ranges, size } = request.expected.inode;
+      if (ranges === null || size < LARGE_BYTES_MIN) return small.request(request);
+      return nlink > 1 ? this.compareLinked(request) : this.compareLarge(request);
     };
   }
 
@@ -85,32 +104,33 @@ export class SourceContents {
     });
   }
 
-  private compareLinked(expected: Expected): Promise<Finding> {
-    const key = hash('sha256', `${expected.ino} ${JSON.stringify(expected.ranges)}`, 'base64');
-    const finding = this.compareUnlessKnown(expected, this.linked.get(key));
+  private compareLinked(request: Request): Promise<Finding> {
+    const { ino, ranges } = request.expected.inode;
+    const key = hash('sha256', `${ino} ${JSON.stringify(ranges)}`, 'base64');
+    const finding = this.compareUnlessKnown(request, this.linked.get(key));
     this.linked.set(key, finding);
     return finding;
   }
 
   /** Names that are one file in the volume can be different files in the source. */
-  private async compareUnlessKnown(expected: Expected, earlier?: Promise<Finding>):
+  private async compareUnlessKnown(request: Request, earlier?: Promise<Finding>):
   Promise<Finding> {
     const version = versionOf(await earlier?.catch(() => undefined));
     if (version !== null) {
-      const [finding] = await this.run([{ ...expected, ranges: null }]);
+      const [finding] = await this.run([withRanges(request, null)]);
       if (versionOf(finding) === version) return { version };
     }
-    return this.compareLarge(expected);
+    return this.compareLarge(request);
   }
 
   /** Each range is a job, so that several threads read one file. */
-  private async compareLarge(expected: Expected): Promise<Finding> {
+  private async compareLarge(request: Request): Promise<Finding> {
     let result: Finding | undefined;
     const hasFailed = (): boolean => result !== undefined && versionOf(result) === null;
 
-    await forEachLimit(expected.ranges ?? [], SOURCE_THREADS, async (range) => {
+    await forEachLimit(request.expected.inode.ranges ?? [], SOURCE_THREADS, async (range) => {
       if (hasFailed()) return;
-      const [finding] = await this.run([{ ...expected, ranges: [range] }]);
+      const [finding] = await this.run([withRanges(request, [range])]);
       if (hasFailed()) return;
 
       const version = versionOf(finding);
@@ -120,11 +140,20 @@ export class SourceContents {
     return result as Finding;
   }
 
-  private run(entries: Expected[]): Promise<Finding[]> {
-    return this.slots.run(() => {
+  private run(requests: Request[]): Promise<Finding[]> {
+    return this.slots.run(async () => {
       this.ctx.stop.check();
-      return this.threads.run(COMPARE_ENTRIES, entries,
-        { onProgress: (bytes) => { this.readBytes += bytes as number; } });
+      const entries = requests.map(({ expected }) => expected);
+      const position = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+
+      const job = { requests, position };
+      this.jobs.add(job);
+      try {
+        return await this.threads.run(COMPARE_ENTRIES, { entries, position },
+          { onProgress: (bytes) => { this.readBytes += bytes as number; } });
+      } finally {
+        this.jobs.delete(job);
+      }
     });
   }
 }

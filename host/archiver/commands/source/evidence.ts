@@ -147,11 +147,17 @@ export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[
     else report(survey.isFlawed(entry.ino) ? { ...entry, ...FLAWED } : entry);
   }
 
+  // A row has all paths of its inode, so the names that share a result share one check.
+  const names = Map.groupBy(files.sort(byIno), ({ file }) => file);
+  const firstNames = [...names.values()].map(([first]) => first as SourceEntry);
+
   const uncatalogued: SourceEntry[] = [];
-  for await (const page of rowPages(ctx, files.sort(byIno), VIEW_PARTS)) {
-    await checkPage(ctx, evidence, page, (entry, objection) => {
-      if (objection?.needsPart === true && attempt < CATALOGUE_ATTEMPTS) uncatalogued.push(entry);
-      else report(objection === null ? entry : { ...entry, ...objection });
+  for await (const page of rowPages(ctx, firstNames, VIEW_PARTS)) {
+    await checkPage(ctx, evidence, page, ({ file }, objection) => {
+      for (const entry of names.get(file) as SourceEntry[]) {
+        if (objection?.needsPart === true && attempt < CATALOGUE_ATTEMPTS) uncatalogued.push(entry);
+        else report(objection === null ? entry : { ...entry, ...objection });
+      }
     });
   }
 

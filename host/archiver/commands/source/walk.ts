@@ -37,6 +37,8 @@ export interface Pair {
 export type Step = Pair | SourceEntry & { finished?: Directory };
 
 export class SourceWalk implements AsyncDisposable {
+  /** What the walk opens or lists. Null while the caller has a page. */
+  currentPath: Buffer | null = null;
   private readonly open = new Set<Directory>();
   /** The open directories that are the parent of a pair. */
   private readonly parents = new Set<Directory>();
@@ -48,8 +50,9 @@ export class SourceWalk implements AsyncDisposable {
 
   /** Takes over `source`. */
   async *pages(source: Directory, ino: bigint): AsyncGenerator<Step[]> {
+    this.currentPath = TOP;
     yield* this.directory(source, ino, TOP);
-    yield this.page;
+    yield this.takePage();
   }
 
   async finish(source: Directory): Promise<void> {
@@ -59,6 +62,11 @@ export class SourceWalk implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const source of this.open) await this.finish(source);
+  }
+
+  private takePage(): Step[] {
+    this.currentPath = null;
+    return this.page.splice(0);
   }
 
   /** Another mount of the volume has its own device number, but the same fsid. */
@@ -99,10 +107,11 @@ export class SourceWalk implements AsyncDisposable {
     await this.checkFsid(path, source, before.dev);
 
     const lookUp = this.lookUpIn(own);
-    for await (const { name, type } of listing(source)) {
-      if (this.page.length >= this.ctx.tuning.callInodes) yield this.page.splice(0);
+    for await (const { name, type } of this.listing(source, path)) {
+      if (this.page.length >= this.ctx.tuning.callInodes) yield this.takePage();
 
       const below = path === TOP ? name : Buffer.concat([path, SLASH, name]);
+      this.currentPath = below;
       const child = await lookUp(name);
       if (child === null) {
         this.page.push({ path: below, ino: 0n, ...MISSING });
@@ -125,6 +134,18 @@ export class SourceWalk implements AsyncDisposable {
     return after.ctimeNs === before.ctimeNs ? SAME : CHANGED_IN_SOURCE;
   }
 
+  private async *listing({ file }: Directory, path: Buffer):
+  AsyncGenerator<{ name: Buffer; type: string }> {
+    try {
+      for await (const entry of file.entries()) {
+        yield entry;
+        this.currentPath = path;
+      }
+    } catch (e) {
+      sourceError(e);
+    }
+  }
+
   private lookUpIn(dir: Inode): (name: Buffer) => Promise<bigint | null> {
     const isLarge = dir.posix.size > LISTED_BYTES_MAX;
     let inos: Map<string, bigint> | undefined;
@@ -145,12 +166,4 @@ export class SourceWalk implements AsyncDisposable {
 function enter(parent: Directory, name: Buffer): Promise<Directory | Result | null> {
   return unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP', 'ENOENT')
     .catch(sourceError).catch(unreadable);
-}
-
-async function* listing({ file }: Directory): AsyncGenerator<{ name: Buffer; type: string }> {
-  try {
-    yield* file.entries();
-  } catch (e) {
-    sourceError(e);
-  }
 }
