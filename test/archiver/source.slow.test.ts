@@ -7,6 +7,7 @@ import { syncBuiltinESMExports } from 'node:module';
 import { dirname, join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
+import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
 import { SourceComparison } from '../../host/archiver/commands/source/compare.js';
 import { writeCatalogue } from '../../host/archiver/commands/source/evidence.js';
@@ -433,6 +434,31 @@ void t.test('the paths of a file are not read for each of its many names', async
   const lines = await site.compare();
   t.equal(lines.filter((line) => line.startsWith('unarchived a')).length, 300);
 });
+
+for (const command of ['copy', 'release'] as const) {
+  void t.test(`archive ${command} reads an inode once, and reports each name`, async (t) => {
+    const { s } = await Site.archived(t);
+    const { ino } = s.mount.find('a');
+    await s.mount.write('a', bytesOf('other'));
+    for (const target of [s.near, s.far]) target.capacityBytes = 0;
+
+    const volume = s.mount.volume();
+    volume.batch = null;
+    let reads = 0;
+    volume.onStep = (step) => {
+      if (step === 'paths') reads++;
+    };
+
+    const names = Array.from({ length: 300 }, (_, nr) => ({ ino, nr }));
+    const failed: typeof names = [];
+    await s.with((ctx) => FileCommands.run(ctx, async (commands) => {
+      await commands[command](names, (name) => { failed.push(name); });
+    }), volume);
+
+    t.strictSame(failed, names);
+    t.ok(reads > 0 && reads < 30, `${reads} reads`);
+  });
+}
 
 void t.test('a lost catalogue that can be written again is not reported as out of date', async (t) => {
   const site = await Site.archived(t);

@@ -18,6 +18,11 @@ import type { Context } from '../store/context.js';
 import type { Side } from './resolve.js';
 import { resolveConflict } from './resolve.js';
 
+/** A row has all paths of its inode, so reading it for each of many names takes quadratic time. */
+function inodesOf<F extends { ino: bigint }>(batch: readonly F[]): { ino: bigint; names: F[] }[] {
+  return Array.from(Map.groupBy(batch, ({ ino }) => ino), ([ino, names]) => ({ ino, names }));
+}
+
 export class FileCommands {
   private constructor(private readonly ctx: Context, private readonly stager: StageService) {}
 
@@ -32,16 +37,19 @@ export class FileCommands {
     onFailure: (file: F, reason: string) => void): Promise<number> {
     let exempt = 0;
     await this.ctx.whilePolicyHolds(() =>
-      runBatch(this.ctx, this.stager, 'copy', batch, (file, result) => {
-        if (result.outcome === 'exempt') exempt++;
-        if (result.outcome === 'failed') onFailure(file, result.reason);
+      runBatch(this.ctx, this.stager, 'copy', inodesOf(batch), ({ names }, result) => {
+        if (result.outcome === 'exempt') exempt += names.length;
+        if (result.outcome === 'failed') for (const name of names) onFailure(name, result.reason);
       }));
     return exempt;
   }
 
+  /** The names of one inode get the same result. */
   release<F extends { ino: bigint }>(batch: readonly F[],
     onDone: (file: F, result: ReleaseResult) => void): Promise<void> {
-    return runBatch(this.ctx, this.stager, 'release', batch, onDone);
+    return runBatch(this.ctx, this.stager, 'release', inodesOf(batch), ({ names }, result) => {
+      for (const name of names) onDone(name, result);
+    });
   }
 
   verifyOnline(ino: bigint, onRead?: (bytes: number) => void): Promise<OnlineVerdict> {
