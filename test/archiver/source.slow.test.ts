@@ -642,19 +642,49 @@ void t.test('a wide tree needs few descriptors, and new evidence for each batch'
   t.equal(openDescriptors(), before);
 });
 
-void t.test('the names of a large directory are looked up, not listed', async (t) => {
+void t.test('only the names beyond a bounded listing are looked up', async (t) => {
   const site = await Site.archived(t);
   const { mount } = site.s;
-  for (let nr = 0; nr < 1100; nr++) mount.create(String(nr).padEnd(250, '-'));
   site.writeSource('c', '!');
-  const expected = ['missing c'];
-  t.strictSame(await site.compare(), expected, 'a mount without that call');
+  site.writeSource('z', '');
+  mount.create('z');
+
+  // The simulated catalogue would take long for real entries.
+  let padding = 0;
+  const padded = (): SimVolume => {
+    const volume = mount.volume();
+    const open = volume.open.bind(volume);
+    volume.open = async (ino) => {
+      const dir = await open(ino);
+      if (dir === null || ino !== ROOT_INO) return dir;
+
+      const entries = dir.entries.bind(dir);
+      dir.entries = async function* () {
+        for await (const entry of entries()) {
+          const count = site.isWalking && String(entry.name) === 'z' ? padding : 0;
+          for (let nr = 0; nr < count; nr++) {
+            yield { ...entry, name: Buffer.from(String(nr).padEnd(250, '-')) };
+          }
+          yield entry;
+        }
+      };
+      return dir;
+    };
+    return volume;
+  };
 
   const names: string[] = [];
   const lookUp = (_: bigint, name: Buffer): Promise<bigint | null> => {
     if (site.isWalking) names.push(String(name));
     return Promise.resolve(mount.lookup(String(name))?.ino ?? null);
   };
-  t.strictSame(await site.compare(Object.assign(mount.volume(), { lookUp })), expected);
-  t.strictSame(names.sort(), ['a', 'b', 'c']);
+  const expected = ['missing c'];
+  padding = 10_000;
+  t.strictSame(await site.compare(Object.assign(padded(), { lookUp })), expected);
+  t.strictSame(names, []);
+
+  padding = 30_000;
+  t.strictSame(await site.compare(Object.assign(padded(), { lookUp })), expected);
+  t.strictSame(names.sort(), ['c', 'z']);
+  t.strictSame(await site.compare(padded()), expected, 'a mount without that call');
 });

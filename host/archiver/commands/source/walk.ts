@@ -20,8 +20,10 @@ import {
   CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, SAME, sourceError, sourceInVolume, unreadable,
 } from './outcome.js';
 
-/** A listing is cheaper than a lookup for each name. It is used up to these bytes of names. */
-const LISTED_BYTES_MAX = 256 << 10;
+/** A lookup costs more than the rest of a small file, so a listing gets this much memory. */
+const LISTING_BYTES_MAX = 8 << 20;
+/** An estimate of the memory for an entry of a listing, without its name. */
+const ENTRY_BYTES = 80;
 const SLASH = Buffer.from('/');
 const TOP = Buffer.from('.');
 
@@ -35,6 +37,12 @@ export interface Pair {
 }
 
 export type Step = Pair | SourceEntry & { finished?: Directory };
+
+/** The first entries of a directory of the volume, by their names in latin1. */
+interface Listing {
+  inos: Map<string, bigint>;
+  isComplete: boolean;
+}
 
 export class SourceWalk implements AsyncDisposable {
   /** What the walk opens or lists. Null while the caller has a page. */
@@ -147,19 +155,29 @@ export class SourceWalk implements AsyncDisposable {
   }
 
   private lookUpIn(dir: Inode): (name: Buffer) => Promise<bigint | null> {
-    const isLarge = dir.posix.size > LISTED_BYTES_MAX;
-    let inos: Map<string, bigint> | undefined;
+    let listed: Listing | undefined;
     return async (name) => {
-      const found = isLarge ? await this.ctx.volume.lookUp?.(dir.ino, name) : undefined;
-      if (found !== undefined) return found;
-
-      if (inos === undefined) {
-        inos = new Map();
-        for await (const entry of dir.entries()) inos.set(entry.name.toString('latin1'), entry.ino);
+      listed ??= await listNames(dir, LISTING_BYTES_MAX);
+      const key = name.toString('latin1');
+      if (!listed.isComplete && !listed.inos.has(key)) {
+        const found = await this.ctx.volume.lookUp?.(dir.ino, name);
+        if (found !== undefined) return found;
+        listed = await listNames(dir, Infinity);
       }
-      return inos.get(name.toString('latin1')) ?? null;
+      return listed.inos.get(key) ?? null;
     };
   }
+}
+
+async function listNames(dir: Inode, bytesMax: number): Promise<Listing> {
+  const inos = new Map<string, bigint>();
+  let bytes = 0;
+  for await (const { name, ino } of dir.entries()) {
+    bytes += name.length + ENTRY_BYTES;
+    if (bytes > bytesMax) return { inos, isComplete: false };
+    inos.set(name.toString('latin1'), ino);
+  }
+  return { inos, isComplete: true };
 }
 
 /** @returns null if the entry is no directory */
