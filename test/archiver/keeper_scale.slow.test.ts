@@ -27,6 +27,7 @@ import { problemsOf } from '../../host/cli/archive/status.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { countCalls } from './call_counts.js';
+import { forEachLimit } from '../../host/util/async.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
@@ -106,6 +107,14 @@ void t.test('a table finds the lines of each prefix, in memory and in files', as
       t.equal(found.join(), lines.filter((line) => line.startsWith(prefix)).sort().join());
     }
   }
+});
+
+void t.test('a table keeps the lines of overlapping additions', async (t) => {
+  const lines = Array.from({ length: 3000 }, (_, nr) => `${nr * 7 % 31} ${'ä'.repeat(50)}${nr}`);
+  await using table = new SpillTable({ scratch: memoryScratch, chars: 20_000 });
+  await forEachLimit(lines, 16, (line) => table.add(line));
+
+  t.equal((await Array.fromAsync(table.drain())).join(), lines.toSorted().join());
 });
 
 void t.test('files without a copy keep their earlier versions, with two readings', async (t) => {

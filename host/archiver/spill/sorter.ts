@@ -3,6 +3,8 @@
  *
  * Memory is bounded by one run while lines are added, and by one small buffer per run while they
  * are merged, for at most 1,024 runs at a time. Lines contain no newline.
+ *
+ * Invariant: lines can be added during a write. Writes queue, and all fail after a failed one.
  */
 import type { Scratch, ScratchFile } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
@@ -23,6 +25,7 @@ export class LineFile {
   size = 0;
   private pending = '';
   private file: ScratchFile | null = null;
+  private flushed = Promise.resolve();
 
   constructor(private readonly scratch: Scratch) {}
 
@@ -33,16 +36,22 @@ export class LineFile {
     return this.pending.length >= WRITE_CHARS;
   }
 
-  async flush(): Promise<void> {
-    if (this.pending === '') return;
-    this.file ??= await this.scratch.create();
-    await this.file.append(Buffer.from(this.pending));
+  flush(): Promise<void> {
+    const text = this.pending;
+    if (text === '') return this.flushed;
+
     this.pending = '';
+    return this.flushed = this.flushed.then(async () => {
+      this.file ??= await this.scratch.create();
+      await this.file.append(Buffer.from(text));
+    });
   }
 
   /** The lines between two line offsets, in batches that are never empty. */
   async *read(start = 0, end = this.size): AsyncGenerator<string[], void, undefined> {
     assert(this.pending === '', 'a line file is flushed before it is read');
+    await this.flushed;
+
     let partial: Buffer[] = [];
     for (let at = start; at < end && this.file !== null; at += READ_BYTES) {
       const chunk = await this.file.read(at, Math.min(READ_BYTES, end - at));
@@ -124,6 +133,7 @@ export class Sorter implements AsyncDisposable {
   private chars = 0;
   private file: LineFile;
   private runEnds: number[] = [];
+  private spilled = Promise.resolve();
 
   constructor(private readonly scratch: Scratch, private readonly runChars = RUN_CHARS,
     private readonly runsMax = RUNS_MAX) {
@@ -138,12 +148,11 @@ export class Sorter implements AsyncDisposable {
     return this.chars >= this.runChars;
   }
 
-  async spill(): Promise<void> {
-    for (const line of this.lines.sort()) if (this.file.add(line)) await this.file.flush();
-    await this.file.flush();
-    this.runEnds.push(this.file.size);
+  spill(): Promise<void> {
+    const { lines } = this;
     this.lines = [];
     this.chars = 0;
+    return this.spilled = this.spilled.then(() => this.writeRun(lines));
   }
 
   /** All lines in ascending order, in batches. */
@@ -159,6 +168,12 @@ export class Sorter implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  private async writeRun(lines: string[]): Promise<void> {
+    for (const line of lines.sort()) if (this.file.add(line)) await this.file.flush();
+    await this.file.flush();
+    this.runEnds.push(this.file.size);
   }
 
   private runs(): AsyncIterator<string[], void>[] {

@@ -2,7 +2,7 @@
  * A sorted table of text lines, which moves from memory to scratch files when it grows.
  *
  * Invariants
- *   - additions do not overlap, and all of them come before the first read
+ *   - additions can overlap, but all of them end before the first read
  *   - a small table creates no file, unless it is `onDisk`
  *   - a table that has lost lines, by an error or by its disposal, never reads as empty
  */
