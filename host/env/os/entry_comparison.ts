@@ -7,7 +7,8 @@
  *   - it follows no symlink, and opens only regular files that are not `InVolume`
  *   - a file is `same` only if its ctime and size were constant while it was read
  */
-import { createHash } from 'node:crypto';
+import type { Hash } from 'node:crypto';
+import { createHash, hash as hashOnce } from 'node:crypto';
 import * as fs from 'node:fs';
 import type { ErrnoName } from '../../observe/errors.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -149,9 +150,14 @@ class EntryComparison {
   }
 
   private sha256(fd: number, start: number, end: number): string {
-    const hash = createHash('sha256');
-    for (const chunk of this.read(fd, start, end)) hash.update(chunk);
-    return hash.digest('hex');
+    let hash: Hash | undefined;
+    for (const chunk of this.read(fd, start, end)) {
+      // A Hash object costs more than hashing a small file.
+      if (chunk.length === end - start) return hashOnce('sha256', chunk);
+      hash ??= createHash('sha256');
+      hash.update(chunk);
+    }
+    return hash?.digest('hex') ?? hashOnce('sha256', '');
   }
 
   private isZero(fd: number, start: number, end: number): boolean {
