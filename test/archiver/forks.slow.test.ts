@@ -71,6 +71,10 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'purge,rollback-both,recover-keep,recover-data'],
   ['also from the agent, if adopt has published nothing', 'repacked',
     'purge,rollback-both,adopt,agent,recover-data'],
+  ["a tip's version stays archived if an unverified file has its bytes", 'lagging',
+    'recover-meta,regain,recover'],
+  ['also after an interrupted recovery', 'lagging',
+    'recover-meta,kill:49,regain,agent,lose-far,roll-forward,recover-again,regain'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

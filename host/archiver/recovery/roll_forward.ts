@@ -12,6 +12,8 @@
  *   - what was created, written or made immutable here since the fork is not replaced or removed
  *   - data goes only if a target has just shown its copy, if it exists nowhere, or if its file
  *     was purged. Other data goes to the quarantine.
+ *   - blocks that may have been reused do not count as the archive's version, unless the file's
+ *     own record describes it. Nothing else would keep that version once its tip is closed.
  *   - nothing is pruned by a catalogue with gaps. One that may lack files prunes only the former
  *     names of those that it has.
  *   - each walk can be repeated after a kill
@@ -36,8 +38,11 @@ import { inParent, joinPath, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import type { Leaf } from '../restore/versions.js';
 import { differsFrom } from '../stage/conflict.js';
+import type { Counters } from '../state/counters.js';
+import { readCounters } from '../state/counters.js';
 import type { FileRecord } from '../state/record.js';
-import { CONFLICT } from '../state/record.js';
+import { CONFLICT, hasSameBytes } from '../state/record.js';
+import { isUnverified } from '../state/unverified.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { provesDeletions } from './fork.js';
@@ -46,6 +51,7 @@ import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
 import { isPurgedFile } from './purged_files.js';
 import type { Quarantine } from './quarantine.js';
 import { userPaths } from './quarantine.js';
+import { predatesCheck } from './reused_blocks.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
 const ASIDE_NAME_BYTES = 200;
@@ -58,8 +64,8 @@ export interface AdoptedTree {
   pins: Pins;
   quarantine: Quarantine;
   refusals: Refusals;
-  /** Online blocks may differ from their records (`reused_blocks.ts`). */
-  hasUncheckedBlocks: boolean;
+  /** Blocks that were written up to here still await their check (`reused_blocks.ts`); or 0. */
+  checkSeq: bigint;
 }
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
@@ -67,6 +73,7 @@ const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'dir
 export class RollForward {
   private readonly movedAside: { ino: number; place: Place }[] = [];
   private readonly inos = new WeakMap<TreeDirectory, bigint>();
+  private counters: Promise<Counters> | undefined;
 
   /** @param difference after its `find` */
   constructor(private readonly tree: AdoptedTree, private readonly difference: Difference,
@@ -252,10 +259,26 @@ export class RollForward {
 
     const own = await this.difference.lineOf((await old.inode()).ino);
     if (own === null) return false;
+    if (contents !== null && await this.isInDoubt(own, contents.record)) return true;
 
     const lacksRecord = contents?.conflict != null && !mayHaveSameData(own, inode);
     const isEarlier = !isSameInode(own, inode) || own.version < inode.version || lacksRecord;
     return isEarlier && !await this.difference.isLocal(own);
+  }
+
+  /** Whether the block check would release a file with these bytes, or keep it from a copy. */
+  private async isInDoubt(own: InodeLine, wanted: FileRecord): Promise<boolean> {
+    const { checkSeq, pins: { ctx: { volume } } } = this.tree;
+    const record = currentRecord(own);
+    if (!hasData(own) || (record !== null && hasSameBytes(record, wanted))) return false;
+
+    await using file = await volume.open(BigInt(own.ino));
+    if (file === null) return false;
+    if (await isUnverified(file, own.version)) return true;
+    if (checkSeq === 0n) return false;
+
+    this.counters ??= readCounters(volume);
+    return predatesCheck(file.ino, own.dataSeq, checkSeq, (await this.counters).ino);
   }
 
   private async mayReplace(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean> {
@@ -304,8 +327,8 @@ export class RollForward {
 
   /** Unchecked blocks can hold a later write that was never copied. */
   private async hasOtherBytes(own: InodeLine, record: FileRecord): Promise<boolean> {
-    const { hasUncheckedBlocks, pins: { ctx } } = this.tree;
-    await using file = hasUncheckedBlocks ? await ctx.volume.open(BigInt(own.ino)) : null;
+    const { checkSeq, pins: { ctx } } = this.tree;
+    await using file = checkSeq > 0n ? await ctx.volume.open(BigInt(own.ino)) : null;
     return file !== null && await differsFrom(ctx, file, record);
   }
 
