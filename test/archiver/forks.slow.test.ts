@@ -7,7 +7,7 @@ import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
 import { restored } from './forks/observe.js';
-import { START_NAMES } from './forks/starts.js';
+import { START_NAMES, VARIANT_NAMES } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
 import type { World } from './forks/world.js';
 import { userFiles } from './sim/history.js';
@@ -100,6 +100,17 @@ void t.test('the usual procedures return every file, and archive new work', asyn
 
 const inosOf = ({ volume: { cluster } }: World): string[] =>
   userFiles(cluster).map(({ path, node }) => `${path} ${node.ino}`).sort();
+
+void t.test('a rebuild reuses inode numbers only in a start without a suffix', async (t) => {
+  for (const [suffix, reuses] of [['', true], ['+skip', false], ['+upgrade', false]] as const) {
+    const explorer = newExplorer();
+    const { volume, other } = await explorer.runSequence(`archived${suffix}`, ['rebuild']);
+    const firstUnused = other?.cluster.nextIno ?? 0;
+
+    t.strictSame(explorer.findings.lines(), []);
+    t.equal(userFiles(volume.cluster).some(({ node }) => node.ino < firstUnused), reuses, suffix);
+  }
+});
 
 void t.test('a second disaster follows the offline route before a new base', async (t) => {
   const original = await newExplorer().runSequence('archived', []);
@@ -204,7 +215,7 @@ if (nightly()) {
 
 void t.test('random longer sequences', SEEDED, async (t) => {
   for (const seed of SEEDS) {
-    const explorer = newExplorer();
+    const explorer = newExplorer(VARIANT_NAMES);
     await explorer.runRandom(seed, RANDOM_LENGTH);
     t.strictSame(explorer.findings.lines(), [], `seed ${seed}`);
   }

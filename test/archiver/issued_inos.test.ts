@@ -146,7 +146,7 @@ for (const lost of ['none', 'data'] as const) {
     const world = (await startWorld('archived')).next();
     t.ok(await beginRecovery(world, { lost, rollback: null }));
     const snapshotIno = world.volume.cluster.nextIno;
-    world.volume.cluster.skipsInos = true;
+    world.skipsInos = true;
     await continueRecovery(world);
 
     const margins = Math.floor((world.volume.cluster.nextIno - snapshotIno) / 2 ** 28);

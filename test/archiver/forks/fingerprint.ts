@@ -60,7 +60,7 @@ export function fingerprintsOf(world: World): { state: string; ending: string } 
     [world.volume, world.other].map(describeVolume),
     [written.keys(), archived, superseded, reported].map((each) => [...each].sort()),
     [...replacements], [...purged],
-    archiveFingerprint(world),
+    archiveFingerprint(world), world.skipsInos,
   ]));
 
   const lost = [...world.storages.values()].map(({ isScrapped }) => isScrapped);

@@ -5,7 +5,8 @@
  *   node dist/test/archiver/forks/main.js --start archived --sequence load,adopt,kill:9 --trace
  *   node dist/test/archiver/forks/main.js --random 200 --length 8 [--seed S] [--minutes M]
  *
- * `--start a,b` selects the states to start from (see `starts.ts`).
+ * `--start a,b` selects the states to start from (see `starts.ts`). By default, only random
+ * sequences use the names with a suffix.
  * `--steps a,b` uses only these steps, and `--without a,b` all others (see `steps.ts`).
  * `--kills N` is the number of points at which each command is killed.
  *
@@ -20,7 +21,7 @@
  */
 import { parseArgs } from 'node:util';
 import { Explorer } from './explore.js';
-import { START_NAMES } from './starts.js';
+import { START_NAMES, VARIANT_NAMES } from './starts.js';
 import { STEPS } from './steps.js';
 
 const text = { type: 'string' } as const;
@@ -57,7 +58,8 @@ const isTimeUp = (): boolean => performance.now() > endMs;
 
 const allSteps = Object.keys(STEPS);
 const without = namesOf('without', allSteps) ?? [];
-const starts = namesOf('start', START_NAMES) ?? START_NAMES;
+const starts = namesOf('start', VARIANT_NAMES) ??
+  (values.random === undefined ? START_NAMES : VARIANT_NAMES);
 const explorer = new Explorer({
   starts, isTimeUp,
   steps: (namesOf('steps', allSteps) ?? allSteps).filter((name) => !without.includes(name)),

@@ -81,6 +81,8 @@ function effectsOf(world: World, volume: SimVolume, lines: string[], onCall: () 
 export async function runProcess(world: World, commandLine: string,
   work: (effects: Effects) => Promise<number>): Promise<Outcome> {
   const { mount } = world;
+  mount.cluster.skipsInos = world.skipsInos;
+
   const volume = mount.volume();
   const lines: string[] = [];
   world.trace(`  ${world.volume.name}: ${commandLine}`);

@@ -13,6 +13,12 @@
  *   notes      never copied             unchanged
  *
  * The starts `unpacked` and `repacked` have the files of `repacking.ts` instead.
+ *
+ * A suffix of the name says whether recoveries skip the inode numbers of the lost state:
+ *
+ *   none       they reuse them, as with upstream's module and earlier releases
+ *   +skip      they skip them
+ *   +upgrade   they skip them, but the archive is from a release that has not recorded them
  */
 import assert from 'node:assert/strict';
 import { KEYS } from '../codec_rig.js';
@@ -128,11 +134,21 @@ const STARTS: Readonly<Record<string, readonly Action[]>> = {
   repacked: [...UNPACKED, repack, runAgent],
 };
 
+const skipInos: Action = (world) => { world.skipsInos = true; };
+
 export const START_NAMES = Object.keys(STARTS);
 
+const VARIANTS = new Map(Object.entries(STARTS).flatMap(([name, actions]) => [
+  [name, actions],
+  [`${name}+skip`, [skipInos, ...actions]],
+  [`${name}+upgrade`, [...actions, skipInos]],
+] as const));
+
+export const VARIANT_NAMES = [...VARIANTS.keys()];
+
 export async function startWorld(name: string, print?: (line: string) => void): Promise<World> {
-  const actions = STARTS[name];
-  if (actions === undefined) throw new Error(`${name} is not one of ${START_NAMES.join()}`);
+  const actions = VARIANTS.get(name);
+  if (actions === undefined) throw new Error(`${name} is not one of ${VARIANT_NAMES.join()}`);
 
   let world = new World(print);
   for (const action of actions) {

@@ -105,6 +105,8 @@ export class World {
   oldKit: Kit | null = null;
   /** The administrator keeps policy files in place of kits. */
   hasOnlyPolicies = false;
+  /** Mounts can skip inode numbers, unlike upstream's module and earlier releases. */
+  skipsInos = false;
 
   /** The following fields describe only the step that has produced this state. */
   readonly violations: Violation[] = [];
@@ -205,9 +207,9 @@ export class World {
       into.storage(name).isScrapped = storage.isScrapped;
     }
 
-    const { backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies } = this;
+    const { backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies, skipsInos } = this;
     return Object.assign(into, {
-      backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies,
+      backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies, skipsInos,
       versions: this.versions.clone(),
       volume: into.copyOf(this.volume),
       other: this.other && into.copyOf(this.other),
