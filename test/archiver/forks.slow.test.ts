@@ -179,6 +179,20 @@ void t.test('the originals of an unverified file stay deleted, and can be restor
   t.equal(tree.get('lab/run/results'), 'lab-run-results.1');
 });
 
+void t.test('a dump keeps its unarchived change until the archive has a newer state', async (t) => {
+  const modeAfter = async (sequence: string): Promise<number> => {
+    const explorer = newExplorer();
+    const { mount } = await explorer.runSequence('archived', sequence.split(','));
+
+    t.strictSame(explorer.findings.lines(), [], sequence);
+    return mount.find('staff').mode & 0o777;
+  };
+
+  t.equal(await modeAfter('change,dump,recover-no-dump,load,roll-forward'), 0o700);
+  t.equal(await modeAfter('change,dump,recover-no-dump,agent,load,roll-forward'), 0o755);
+  t.equal(await modeAfter('change,dump,rollback-both,recover,recover-both'), 0o755);
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

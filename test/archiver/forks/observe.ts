@@ -101,6 +101,11 @@ export function listsPath({ lines }: Outcome, path: string): boolean {
   return lines.some((line) => line.startsWith('  ') && line.endsWith(`  ${path}`));
 }
 
+/** Whether that list has the path as the former name of a file. */
+export function listsRename({ lines }: Outcome, path: string): boolean {
+  return lines.some((line) => line.startsWith(`  renamed  ${path} -> `));
+}
+
 /** The times that the output suggests for `--at`. */
 export function namedTimes({ lines }: Outcome): number[] {
   const matches = lines.join('\n').matchAll(/--at[ =](@[\d.]*\d|\d{4}-[\d:.TZ+-]*[\dZ])/g);

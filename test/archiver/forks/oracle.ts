@@ -33,6 +33,8 @@
  *      undone under rule 10, or by a roll-forward that lists the file, if an earlier one has
  *      added that version and left its tip open. An archived deletion ends when the administrator
  *      closes its tip in a volume that keeps the file: with a discard, or a late roll-forward.
+ *      A dump's unarchived change is owed until a volume without it writes a catalogue part. That
+ *      part is the newer state, so a roll-forward may then undo the change if it lists the path.
  *   6. No command destroys the only bytes of a version that no user has replaced or deleted:
  *      `only bytes destroyed`.
  *
@@ -40,8 +42,8 @@
  */
 import type { Recovered } from './observe.js';
 import {
-  isOnDevice, isOnTarget, listsPath, namedTimes, namesPath, partTimes, readVolume, restored,
-  treeText,
+  isOnDevice, isOnTarget, listsPath, listsRename, namedTimes, namesPath, partTimes, readVolume,
+  restored, treeText,
 } from './observe.js';
 import type { Outcome } from './process.js';
 import * as product from './product.js';
@@ -193,6 +195,15 @@ function isInEffect(world: World, change: Change, tree: Tree): boolean {
   return change.kind === 'rename' ? isThere : !isThere;
 }
 
+/** The current volume has written a catalogue part after the dumps were taken. */
+function noteOvertaken(world: World): void {
+  for (const name of ['backup', 'laterDump'] as const) {
+    const dump = world[name];
+    world[name] = dump && { ...dump, changes: dump.changes.map((change) =>
+      ({ ...change, isOvertaken: !isInEffect(world, change, world.volume.tree) })) };
+  }
+}
+
 /** The second half of rule 5. A change that is no longer in effect is forgotten. */
 function checkChanges(world: World, outcome: Outcome, mayRollForward: boolean): void {
   const { versions, volume } = world;
@@ -205,6 +216,10 @@ function checkChanges(world: World, outcome: Outcome, mayRollForward: boolean): 
   const isAddedAgain = (change: Change): boolean => mayRollForward && change.kind === 'delete' &&
     volume.fromOpenTip?.includes(change.version) === true && listsPath(outcome, change.path);
 
+  const isOutdated = ({ path, isArchived, isOvertaken }: Change): boolean =>
+    mayRollForward && isOvertaken === true && isArchived !== true &&
+    (listsPath(outcome, path) || listsRename(outcome, path));
+
   const undone = volume.changes.filter((change) =>
     !isPending(change) && !isInEffect(world, change, volume.tree));
   volume.changes = volume.changes.filter((change) => !undone.includes(change));
@@ -213,7 +228,7 @@ function checkChanges(world: World, outcome: Outcome, mayRollForward: boolean): 
     const isWritten = change.kind === 'write' || change.kind === 'rename';
     if (isWritten && versions.superseded.has(change.version)) continue;
     if (isUndoneByPutBack(world, outcome, change) || isAddedAgain(change)) continue;
-    if (warnsOf(outcome, change.path)) continue;
+    if (isOutdated(change) || warnsOf(outcome, change.path)) continue;
 
     world.violate(change.isArchived === true ? 'archived change undone' : 'change undone',
       `${change.kind} ${change.path}`);
@@ -268,4 +283,5 @@ Promise<void> {
   checkPutBack(world, outcome);
   checkChanges(world, outcome, mayRollForward);
   if (isRollForward) noteRolledForward(world, outcome, before);
+  if (world.hasWrittenPart) noteOvertaken(world);
 }

@@ -50,8 +50,11 @@ function effectsOf(world: World, volume: SimVolume, lines: string[], onCall: () 
     const target = storage.open(spec.name, (op, key) => {
       world.trace(`      ${op} ${spec.name} ${key}`);
       world.volume.isUsed = true;
-      if (op === 'put' && /^n\/\d/.test(key)) world.volume.hasBase = true;
       world.writes++;
+      if (op !== 'put' || !/^n\/\d/.test(key)) return;
+
+      world.volume.hasBase = true;
+      world.hasWrittenPart = true;
     });
     assert(target instanceof MemoryTarget);
 

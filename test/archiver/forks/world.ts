@@ -25,7 +25,12 @@ export const START_MS = 1_700_000_100_000;
 const SLOT_MS = 5 * MINUTE_MS;
 
 /** A change that a user has made in a volume. */
-export type Change = { readonly path: string; readonly isArchived?: boolean } & (
+export type Change = {
+  readonly path: string;
+  readonly isArchived?: boolean;
+  /** It is in a dump, and a volume without it has written a catalogue part since. */
+  readonly isOvertaken?: boolean;
+} & (
   | { readonly kind: 'write' | 'rename' | 'delete'; readonly version: string }
   | { readonly kind: 'chmod'; readonly mode: number });
 
@@ -112,6 +117,7 @@ export class World {
   readonly violations: Violation[] = [];
   /** How many changes its commands have made to volumes and targets. */
   writes = 0;
+  hasWrittenPart = false;
   /** Its command is killed after so many changes. */
   killAfter = Infinity;
   processes = 0;
