@@ -75,6 +75,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'recover-meta,regain,recover'],
   ['also after an interrupted recovery', 'lagging',
     'recover-meta,kill:49,regain,agent,lose-far,roll-forward,recover-again,regain'],
+  ['a write does not hide the old version that another volume has taken from a tip', 'archived',
+    'recover-at,recover-no-dump,takeover-other,change,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -339,10 +339,19 @@ export class Difference {
     return this.fork.coveredMs <= timeMs && timeMs < ms && ms <= this.ctx.now();
   }
 
-  /** Whether a file of the catalogue was last written before the fork. */
-  isFromBeforeFork(inode: InodeLine): boolean {
+  /** Whether the volume's file had the catalogue's version at the fork. */
+  async hadAtFork(own: InodeLine, theirs: InodeLine, path: Buffer): Promise<boolean> {
     const { coveredMs, coveredSeq, isRenumbered } = this.fork;
-    return isRenumbered ? wasCopiedBy(inode, coveredMs) : inode.dataSeq <= coveredSeq;
+    if (typeOf(own) !== 'file' || !isSameInode(own, theirs)) return false;
+    if (!isRenumbered) return theirs.dataSeq <= coveredSeq;
+
+    const wanted = currentRecord(theirs);
+    if (wanted === null || !wasCopiedBy(theirs, coveredMs)) return false;
+
+    // An old copy can also come from a tip that only the other volume has applied.
+    const was = await this.baseEntry(path);
+    const known = [...recordsOf(own), was && currentRecord(was.inode)];
+    return known.some((record) => record !== null && hasSameBytes(record, wanted));
   }
 
   /** The bitmaps are complete when it ends. */
@@ -408,8 +417,7 @@ export class Difference {
     const found: Newer[] = from === undefined ? [] : [{ kind: 'renamed', path, from }];
     if (isEqual(own, inode) && own.links.length === nlink) return found;
 
-    const isOnlyLocal = this.isFromBeforeFork(inode) && typeOf(own) === 'file' &&
-      isSameInode(own, inode) && await this.isLocal(own);
+    const isOnlyLocal = await this.hadAtFork(own, inode, path) && await this.isLocal(own);
     return isOnlyLocal ? found : [...found, { kind: 'changed', path, ...size }];
   }
 

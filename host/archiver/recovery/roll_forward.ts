@@ -287,8 +287,7 @@ export class RollForward {
     if (own === null) return true;
 
     if (await this.isUsersWork(own, place, newest)) {
-      if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
-        isSameInode(own, newest)) return false;
+      if (await difference.hadAtFork(own, newest, joinPath(namesOf(place)))) return false;
       throw new Problem('exists', this.keptText('written'));
     }
 
