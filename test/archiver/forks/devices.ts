@@ -6,7 +6,7 @@ import { loadDump } from '../sim_tree.js';
 import type { DataDevice } from './data_device.js';
 import { readBlocks } from './data_device.js';
 import { readVolume, treeText } from './observe.js';
-import { UNREADABLE } from './versions.js';
+import { unreadablePaths } from './versions.js';
 import type { Recovering, Volume, World } from './world.js';
 
 /** The volume that is on the devices from which a backup was taken. */
@@ -55,9 +55,7 @@ export async function switchToOther(world: World): Promise<void> {
 
 async function mountWith(world: World, metadata: Volume, device: DataDevice): Promise<void> {
   const { rid } = world.newVolume('mounted');
-  const unreadableInSource =
-    [...metadata.tree].filter(([, version]) => version === UNREADABLE).map(([path]) => path);
-  const volume = { ...metadata, device, rid, unreadableInSource };
+  const volume = { ...metadata, device, rid, unreadableBefore: unreadablePaths(metadata.tree) };
   readBlocks(volume.cluster, volume.addresses, device);
 
   moveTo(world, volume);

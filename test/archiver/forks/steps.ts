@@ -12,7 +12,9 @@ import * as product from './product.js';
 import type { Request } from './recover.js';
 import { beginRecovery, continueRecovery } from './recover.js';
 import { SECRET, canRepack, repack } from './repacking.js';
-import { checkExact, checkPurged, checkReport, noteAccepted, noteCatalogued } from './usable.js';
+import {
+  checkExact, checkPurged, checkReport, noteAccepted, noteCatalogued, noteTakenOver,
+} from './usable.js';
 import { changeFiles, isIntact, remove } from './users.js';
 import type { Rebuilding, Recovering, World } from './world.js';
 
@@ -125,6 +127,7 @@ async function takeover(world: World): Promise<void> {
   const outcome = await product.takeover(world, { force: true, allowGaps: world.hasLostTarget });
   await checkRoutine(world, outcome);
   await checkAdoption(world, outcome, reachableVersions(world));
+  if (outcome.status !== 'refused') noteTakenOver(world);
 }
 
 async function discard(world: World): Promise<void> {
@@ -152,6 +155,7 @@ async function finishRecovery(world: World): Promise<void> {
   if (route.situation === 'intact' || answers.rollback === 'keep-state') noteAccepted(world);
   else checkUsable(world, outcome, isExact);
   if (isExact && hasEnded(outcome)) checkReport(world, shown, outcome.report);
+  if (hasEnded(outcome)) noteTakenOver(world);
 
   if (answers.rollback === 'keep-state') return;
   const owed =

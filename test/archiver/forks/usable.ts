@@ -16,7 +16,8 @@
  *      wrong, the command must name it as unverified, and must not exit with 0.
  *   8. After an exact recovery, every file can be read: `lost file keeps its name`. A file that
  *      was already unreadable in the dump stays, because another archive agent may have its data.
- *      The command must then name it, and must not exit with 0.
+ *      So does one with which the volume was taken over before the roll-forward. The command must
+ *      then name it, and must not exit with 0.
  *   9. After a recovery that reaches a target which the purge has reached, a purged file has no
  *      name, and its bytes are in no inode, also not in the quarantine: `purged file returns`.
  *  10. A file is put back only if its deletion was not yet catalogued when a lost file was written,
@@ -29,7 +30,7 @@ import { dirname } from 'node:path';
 import { isOnDevice, listsPath, namesPath } from './observe.js';
 import type { Outcome } from './process.js';
 import type { Deletion, Tree } from './versions.js';
-import { UNREADABLE } from './versions.js';
+import { UNREADABLE, unreadablePaths } from './versions.js';
 import type { Change, Volume, World } from './world.js';
 
 /** Records what the catalogue shows after a command that updates it, or may have. */
@@ -70,6 +71,11 @@ export function noteAccepted(world: World): void {
   }
 }
 
+/** For a command that ends with a takeover. */
+export function noteTakenOver({ volume }: World): void {
+  volume.unreadableBefore = unreadablePaths(volume.tree);
+}
+
 function isReportedUnverified({ versions, volume }: World, outcome: Outcome, version: string):
 boolean {
   const lines = outcome.lines.filter((line) => line.includes('it has no copy to compare with'));
@@ -88,7 +94,7 @@ export function checkExact(world: World, outcome: Outcome): void {
   for (const [path, version] of world.volume.tree) {
     if (version !== UNREADABLE) continue;
 
-    const isKept = world.volume.unreadableInSource?.includes(path) === true &&
+    const isKept = world.volume.unreadableBefore?.includes(path) === true &&
       outcome.status !== 0 && namesPath(outcome, path);
     if (!isKept) world.violate('lost file keeps its name', path);
   }

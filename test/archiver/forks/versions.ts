@@ -104,3 +104,7 @@ export class Versions {
     return [...this.paths.keys()].filter((path) => this.paths.get(path) === file);
   }
 }
+
+export function unreadablePaths(tree: Tree): string[] {
+  return [...tree].filter(([, version]) => version === UNREADABLE).map(([path]) => path);
+}

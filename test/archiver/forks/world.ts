@@ -61,8 +61,8 @@ export interface Volume {
   tree: Tree;
   /** For each path whose blocks were overwritten or reused: the version that it should have. */
   damaged: Tree;
-  /** The paths that were already unreadable in the dump or snapshot that it was made from. */
-  unreadableInSource?: readonly string[];
+  /** The paths that were already unreadable in its dump or snapshot, or at its takeover. */
+  unreadableBefore?: readonly string[];
   changes: readonly Change[];
   /** The deleted paths that commands have reported as put back. */
   putBack: readonly string[];
