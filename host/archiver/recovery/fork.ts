@@ -50,6 +50,16 @@ export function provesDeletions(snapshot: Snapshot, fork: Fork): boolean {
   return snapshot.isWhole && !fork.isUnscanned;
 }
 
+/**
+ * Whether a file can have blocks from before the load or rollback. A write since a load leaves its
+ * other blocks.
+ * @param recentIno was issued since the load
+ */
+export function predatesCheck(ino: bigint, dataSeq: bigint, lastSeq: bigint, recentIno: bigint):
+boolean {
+  return dataSeq <= lastSeq || hasJumped(ino, recentIno);
+}
+
 export async function forkTo(volume: Volume, point: ForkPoint, snapshot: Snapshot | null):
 Promise<Fork> {
   const isRenumbered = snapshot !== null && !await hasSameOrigin(volume, snapshot);

@@ -45,13 +45,12 @@ import { CONFLICT, hasSameBytes } from '../state/record.js';
 import { isUnverified } from '../state/unverified.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
-import { provesDeletions } from './fork.js';
+import { predatesCheck, provesDeletions } from './fork.js';
 import type { Difference } from './newer.js';
 import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
 import { isPurgedFile } from './purged_files.js';
 import type { Quarantine } from './quarantine.js';
 import { userPaths } from './quarantine.js';
-import { predatesCheck } from './reused_blocks.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
 const ASIDE_NAME_BYTES = 200;
