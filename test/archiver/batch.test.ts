@@ -140,6 +140,25 @@ void t.test('with many names for every file, pages stay small', async (t) => {
   t.ok(pathsMax * 4096 <= 16 << 20, `${pathsMax} paths in a page`);
 });
 
+void t.test('the names of one inode share the reading of its paths', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const { ino } = s.mount.create('f', 0o100644);
+  for (let link = 1; link < 400; link++) s.mount.link('f', `f.${link}`);
+  const names = Array.from({ length: 400 }, () => ino);
+
+  const volume = s.mount.volume();
+  volume.batch = null;
+  let reads = 0;
+  volume.onStep = (step) => {
+    if (step === 'paths') reads++;
+  };
+  const counts = await s.with((ctx) =>
+    Array.fromAsync(readRows(ctx, names, WHOLE), ({ row }) => row?.paths.length), volume);
+
+  t.strictSame(counts, names.map(() => 400));
+  t.ok(reads > 0 && reads < 30, `${reads} reads`);
+});
+
 void t.test('both executors release the same files, and give the same reasons', async (t) => {
   for (const executor of EXECUTORS) {
     const s = await Scene.start(ONE + ON_DEMAND);

@@ -137,15 +137,20 @@ async function fillAll(d: RowDeps, reads: readonly Read[], o: ReadOptions, bytes
 Promise<void> {
   let bytes = 0;
   const unread = o.batchOnly === true ? [] : reads.filter((read) => read.needsOpen);
-  await forEachLimit(unread, d.tuning.fileParallel, async (read) => {
+  // A row can have all paths of its inode, so its hard links share one.
+  const inodes = [...Map.groupBy(unread, ({ ino }) => ino)];
+  await forEachLimit(inodes, d.tuning.fileParallel, async ([ino, names]) => {
     if (bytes > bytesMax) return;
+
+    let result: Read['result'];
     try {
-      read.result = await withOpen(d.volume, read.ino, (file) => rowOf(d.volume, file, o));
-      bytes += read.result?.bytes ?? 0;
+      result = await withOpen(d.volume, ino, (file) => rowOf(d.volume, file, o));
+      bytes += result?.bytes ?? 0;
     } catch (error) {
       if (isFatal(error)) throw error;
-      read.result = { error };
+      result = { error };
     }
+    for (const read of names) read.result = result;
   });
 }
 

@@ -42,6 +42,16 @@ END`);
   t.ok(rig.read('corrupt') !== original, 'the bytes on disk stay');
 });
 
+t.test('a file is read once for all of its hard links', OPTIONS, async (t) => {
+  const rig = await SafetyRig.start(t, ['near']);
+  const text = numbers(10_000);
+  fs.writeFileSync(rig.file('first'), text);
+  for (const name of ['second', 'third']) fs.linkSync(rig.file('first'), rig.file(name));
+  rig.mustArchive('run', '--once');
+
+  t.has(rig.mustArchive('verify', '--online'), { good: 3, bytes: text.length });
+});
+
 t.test("a small file is compared with the device, not the daemon's cache", OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near']);
   fs.writeFileSync(rig.file('small'), `start-of-the-file\n${numbers(1000)}`);
