@@ -24,6 +24,7 @@ import { restricted } from './site.js';
 
 /** Stands for all targets together, which have a released file whatever its rule is now. */
 const ALL = '*';
+const ROLL_FORWARD = 'adopt --roll-forward';
 
 /** What a rebuild owes for one file. */
 interface Claim {
@@ -81,6 +82,8 @@ class Comparison {
       [...named, ...older, ...namedBeforeKill].some((path) => this.isLinkOf(path, links));
     if (!isFirm && (isNamed || nodes.length > readable.length ||
       nodes.some((each) => this.isIn(this.result.older, each)))) return;
+    if (nodes.some((node) => this.awaitsMissingCopy(node))) return;
+
     const outcome = readable.length > 0 ? 'returns an earlier version of'
       : nodes.length > 0 ? 'returns no data for' : isNamed ? 'only names' : 'silently omits';
     this.fail('recovery', flaws[0] ?? `${outcome} ${nameOf(entry)}, which was archived at ${
@@ -150,6 +153,20 @@ class Comparison {
     const written = new Set(versions.flatMap(({ data }) => [...data.good, ...data.rotten].flat()));
     return versions.some(({ data }) => data.sizes.has(node.size)) &&
       blocksOf(node).every((block) => written.has(block));
+  }
+
+  /**
+   * "Files without data" in reference/lost-files.md: a roll-forward keeps and names a file whose
+   * copies are only missing, where a rebuild returns an older version.
+   */
+  private awaitsMissingCopy(node: SimNode): boolean {
+    const { result, site: { history, stored }, targets } = this;
+    if (this.command !== ROLL_FORWARD || countBlocks(node, 'offline') === 0) return false;
+
+    return result.status !== 0 && this.isIn(result.named, node) && history.of(node).versions
+      .filter(({ data }) => data.mtimeNs === node.mtimeNs && data.sizes.has(node.size))
+      .flatMap(({ data }) => data.good)
+      .some((blocks) => stored.isLost(targets, blocks, targets, 'missing'));
   }
 
   /** Limit 2: a copy is corrupt, and the targets have no other. */
@@ -253,7 +270,7 @@ export class Recovery {
   checkRolledForward(result: Recovered): Violation[] {
     const { site, site: { survivors } } = this;
     noteUncheckedParts(site);
-    const comparison = new Comparison(site, survivors, result, 'adopt --roll-forward');
+    const comparison = new Comparison(site, survivors, result, ROLL_FORWARD);
     comparison.checkContents();
     this.checkClaims(comparison, this.claimsOn(survivors), survivors, result.hasGaps);
     return comparison.problems;
