@@ -98,7 +98,10 @@ Promise<ListedPart | undefined> {
     const timeline = timelineOf(part.id);
     const numbers = open.filter((id) => timelineOf(id) === timeline).map(numberOfId);
     const isSeen = timeline === own || part.number <= Math.max(from[timeline] ?? 0, ...numbers);
-    if (!isSeen && !await files.knows(part)) return part;
+    if (isSeen || await files.knows(part)) continue;
+
+    // The spare directory still names it if the entries are lost.
+    if (part.id !== await files.lastEntered()) return part;
   }
   return undefined;
 }

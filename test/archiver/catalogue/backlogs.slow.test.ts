@@ -76,6 +76,19 @@ void t.test('adopt enters a timeline without a base again if its entries are los
   t.match(await ownership(), { owned: true });
 });
 
+void t.test('the spare directory shows that the last entered part has been seen', async (t) => {
+  const s = await Site.archived(ONE + ON_DEMAND);
+  const { mount: lost } = await rebuildIn(s);
+  await takeover(s, lost.volume());
+  await s.with((ctx) => ctx.catalogue.write(), lost.volume());
+
+  const { mount } = await rebuildIn(s);
+  await takeover(s, mount.volume());
+  mount.find('.scoutfs-archive/parts').xattrs.clear();
+
+  t.match(await s.with((ctx) => ctx.catalogue.ownership(), mount.volume()), { owned: true });
+});
+
 void t.test('writing the changes ends although new ones keep filling parts', async (t) => {
   const s = await Site.archived(ONE + ON_DEMAND);
   let rounds = 0;
