@@ -6,7 +6,7 @@ import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
-import { restored } from './forks/observe.js';
+import { isOnDevice, restored } from './forks/observe.js';
 import { START_NAMES, VARIANT_NAMES } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
 import type { World } from './forks/world.js';
@@ -197,6 +197,19 @@ void t.test('a dump keeps its unarchived change until the archive has a newer st
   t.equal(await modeAfter('change,dump,recover-no-dump,agent,load,roll-forward'), 0o755);
   t.equal(await modeAfter('change,dump,rollback-both,recover,recover-both'), 0o755);
 });
+
+for (const step of ['adopt', 'roll-forward', 'recover']) {
+  void t.test(`${step} checks an unverified file whose record it restores`, async (t) => {
+    const explorer = newExplorer();
+    const before = await explorer.runSequence('late-records', ['recover-meta']);
+    const after = await explorer.runSequence('late-records', ['recover-meta', 'regain', step]);
+
+    t.strictSame(explorer.findings.lines(), []);
+    t.equal(before.volume.tree.get('scratch'), 'thesis.1');
+    t.equal(after.volume.tree.get('scratch'), 'scratch.1');
+    t.ok(isOnDevice(after, 'accounts.3'), 'a later write without a copy is kept');
+  });
+}
 
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {

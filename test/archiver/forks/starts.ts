@@ -146,8 +146,18 @@ const VARIANTS = new Map(Object.entries(STARTS).flatMap(([name, actions]) => [
 
 export const VARIANT_NAMES = [...VARIANTS.keys()];
 
+const COPIED_TO_NEAR = [...upToBackup(BOTH), losing('far'), runAgent, workAfterBackup];
+
+/** The starts of single tests, which no search uses. */
+const SINGLE_STARTS = new Map<string, readonly Action[]>([
+  // Only `near` has the records of the backup's newest files, and it is unreachable.
+  ['late-records', [...COPIED_TO_NEAR, losing('near')]],
+  // It also has a later version of `accounts`, whose last write has no copy.
+  ['late-versions', [...COPIED_TO_NEAR, runAgent, writing('accounts'), losing('near')]],
+]);
+
 export async function startWorld(name: string, print?: (line: string) => void): Promise<World> {
-  const actions = VARIANTS.get(name);
+  const actions = VARIANTS.get(name) ?? SINGLE_STARTS.get(name);
   if (actions === undefined) throw new Error(`${name} is not one of ${VARIANT_NAMES.join()}`);
 
   let world = new World(print);
