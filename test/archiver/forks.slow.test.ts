@@ -78,6 +78,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'recover-meta,regain,recover'],
   ['also after an interrupted recovery', 'lagging',
     'recover-meta,kill:49,regain,agent,lose-far,roll-forward,recover-again,regain'],
+  ['a late record does not prove that the blocks of an unverified file have a copy',
+    'late-versions', 'load,adopt,regain,roll-forward'],
   ['a write does not hide the old version that another volume has taken from a tip', 'archived',
     'recover-at,recover-no-dump,takeover-other,change,roll-forward'],
 ];

@@ -326,8 +326,15 @@ export class RollForward {
   /** Unchecked blocks can hold a later write that was never copied. */
   private async hasOtherBytes(own: InodeLine, record: FileRecord): Promise<boolean> {
     const { checkSeq, pins: { ctx } } = this.tree;
-    await using file = checkSeq > 0n ? await ctx.volume.open(BigInt(own.ino)) : null;
+    if (checkSeq === 0n && !await this.isMarkedUnverified(own)) return false;
+
+    await using file = await ctx.volume.open(BigInt(own.ino));
     return file !== null && await differsFrom(ctx, file, record);
+  }
+
+  private async isMarkedUnverified({ ino, version }: InodeLine): Promise<boolean> {
+    await using file = await this.tree.pins.ctx.volume.open(BigInt(ino));
+    return file !== null && await isUnverified(file, version);
   }
 
   private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {

@@ -146,14 +146,19 @@ const VARIANTS = new Map(Object.entries(STARTS).flatMap(([name, actions]) => [
 
 export const VARIANT_NAMES = [...VARIANTS.keys()];
 
-const COPIED_TO_NEAR = [...upToBackup(BOTH), losing('far'), runAgent, workAfterBackup];
+const COPY_TO_NEAR = [losing('far'), runAgent, workAfterBackup];
+
+async function catalogueWithoutCopies(world: World): Promise<void> {
+  assert.equal((await product.beginBase(world)).status, 0);
+}
 
 /** The starts of single tests, which no search uses. */
 const SINGLE_STARTS = new Map<string, readonly Action[]>([
   // Only `near` has the records of the backup's newest files, and it is unreachable.
-  ['late-records', [...COPIED_TO_NEAR, losing('near')]],
-  // It also has a later version of `accounts`, whose last write has no copy.
-  ['late-versions', [...COPIED_TO_NEAR, runAgent, writing('accounts'), losing('near')]],
+  ['late-records', [...upToBackup(BOTH), ...COPY_TO_NEAR, losing('near')]],
+  // The backup is also behind `far`. `near` has a later `accounts`, whose last write has no copy.
+  ['late-versions', [...upToBackup(BOTH), writing('memo'), catalogueWithoutCopies,
+    ...COPY_TO_NEAR, runAgent, writing('accounts'), losing('near')]],
 ]);
 
 export async function startWorld(name: string, print?: (line: string) => void): Promise<World> {
