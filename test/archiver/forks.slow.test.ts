@@ -213,6 +213,15 @@ for (const step of ['adopt', 'roll-forward', 'recover']) {
   });
 }
 
+void t.test('a roll-forward says that it keeps a file because it is unverified', async (t) => {
+  const lines: string[] = [];
+  const explorer =
+    new Explorer({ starts: [], steps: [], kills: 0, trace: (line) => { lines.push(line); } });
+  await explorer.runSequence('lagging', ['recover-meta', 'regain', 'recover']);
+
+  t.match(lines.filter((line) => line.includes('kept, because')), [/accounts: .* is unverified/]);
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

@@ -109,12 +109,12 @@ export class RollForward {
 
     for await (const { kind, item } of difference.allSteps()) {
       if (kind === 'leave' || !difference.conflicts.has(item.inode.ino)) continue;
-      report.problem(item.place, 'exists', this.keptText('changed'));
+      report.problem(item.place, 'exists', this.keptText('it was also changed in this volume'));
     }
   }
 
-  private keptText(verb: string): string {
-    return `kept, because it was also ${verb} in this volume; get the archive's version with `
+  private keptText(reason: string): string {
+    return `kept, because ${reason}; get the archive's version with `
       + `'scoutfs archive restore PATH --at ${atText(this.difference.snapshot.chain.head)} `
       + "--to NEW_PATH'";
   }
@@ -287,7 +287,11 @@ export class RollForward {
 
     if (await this.isUsersWork(own, place, newest)) {
       if (await difference.hadAtFork(own, newest, joinPath(namesOf(place)))) return false;
-      throw new Problem('exists', this.keptText('written'));
+
+      const reason = await this.isMarkedUnverified(own)
+        ? 'it is unverified, and may have changes that the archive lacks'
+        : 'it was also written in this volume';
+      throw new Problem('exists', this.keptText(reason));
     }
 
     // The dump can have a copy that has reached no catalogue part.
