@@ -163,7 +163,7 @@ t.test('status names a key that only parts in the middle of the catalogue need',
       await s.once();
     }
   };
-  const changeKey = (next: typeof A, old: typeof A): Promise<unknown> =>
+  const changeKey = (next: typeof KEYS[number], old: typeof KEYS[number]): Promise<unknown> =>
     s.setPolicy(only(`compress: gzip, ${keysOf(next, B)}, trust: ${old.recipient}`) + ON_DEMAND);
   const headerReads = async (): Promise<number> => {
     let count = 0;
