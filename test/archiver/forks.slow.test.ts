@@ -3,6 +3,7 @@
  * default run has all single steps, a few random sequences, and sequences that once lost files.
  */
 import t from 'tap';
+import { QUARANTINE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
@@ -212,6 +213,19 @@ for (const step of ['adopt', 'roll-forward', 'recover']) {
     t.ok(isOnDevice(after, 'accounts.3'), 'a later write without a copy is kept');
   });
 }
+
+void t.test("a file's own link in the quarantine is no copy of its blocks", async (t) => {
+  const before = await newExplorer().runSequence('late-records', ['recover-meta', 'regain']);
+  const world = before.next();
+
+  // A roll-forward that is killed before it replaces the file leaves this link.
+  world.mount.link('accounts', `${QUARANTINE_DIR}/${world.mount.find('accounts').ino}`);
+  world.commit();
+  await STEPS['adopt']?.run(world);
+
+  t.equal(world.volume.tree.get('accounts'), 'accounts.2');
+  t.ok(isOnDevice(world, 'accounts.3'));
+});
 
 void t.test('a roll-forward says that it keeps a file because it is unverified', async (t) => {
   const lines: string[] = [];

@@ -25,12 +25,13 @@ export class Quarantine {
 
   /** Gives a file another name there. @returns its path */
   async link(file: TreeFile): Promise<string> {
-    return this.add((await file.inode()).ino, (directory, name) => directory.link(file, name));
+    const { ino } = await file.inode();
+    return this.add(ino, 'link', (directory, name) => directory.link(file, name));
   }
 
   /** Copies the online blocks of a file. @returns the path of the copy */
   copy(file: Inode): Promise<string> {
-    return this.add(file.ino, async (directory, name) => {
+    return this.add(file.ino, 'copy', async (directory, name) => {
       const made = await directory.makeFile(name, async (copy) => {
         const whole = { offset: 0, length: file.posix.size };
         for (const { offset, length } of clip(await file.extents(), 'online', whole)) {
@@ -44,8 +45,8 @@ export class Quarantine {
     });
   }
 
-  private async add(ino: bigint, make: (directory: TreeDirectory, name: Buffer) => Promise<void>):
-  Promise<string> {
+  private async add(ino: bigint, kind: 'link' | 'copy',
+    make: (directory: TreeDirectory, name: Buffer) => Promise<void>): Promise<string> {
     await using state = await this.root.openDirectory(Buffer.from(STATE_DIR));
     await state.makeDirectory(Buffer.from(QUARANTINE_NAME));
     await using directory = await state.openDirectory(Buffer.from(QUARANTINE_NAME));
@@ -56,7 +57,10 @@ export class Quarantine {
         await make(directory, Buffer.from(name));
         this.count++;
       }
-      if (taken === null || (await taken.inode()).ino === ino) return `${QUARANTINE_DIR}/${name}`;
+
+      // The link of an interrupted run is no copy: a release frees its blocks too.
+      const isThere = taken === null || (kind === 'link' && (await taken.inode()).ino === ino);
+      if (isThere) return `${QUARANTINE_DIR}/${name}`;
     }
   }
 }
