@@ -1,6 +1,7 @@
 /** Replacing a target hides no corruption, and strands no file that has lost its xattrs. */
 import t from 'tap';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { restoreIn } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, TWO, bytesOf } from './scene.js';
 import type { Scene } from './scene.js';
@@ -36,6 +37,30 @@ for (const [what, pattern] of Object.entries({ xattrs: /\.arc\./, references: /\
     t.ok((await s.read('a')).equals(bytesOf('a')));
   });
 }
+
+void t.test('a ledger that is lost after forget comes back with the replacing copy', async (t) => {
+  const s = await archived(rule('far') + AT_ONCE);
+  await s.setPolicy(rule('near') + ON_DEMAND);
+  // The copy reaches the new target, but no catalogue part records that.
+  for (const target of [s.near, s.far]) {
+    target.onStep = ({ op, key }) => {
+      const isNewPart = op === 'put' && /^n\/\d+\.[^.]+\.gz$/.test(key);
+      if (isNewPart) throw new TargetError('full', target.name, 'injected');
+    };
+  }
+  await s.once();
+  await s.once();
+  for (const target of [s.near, s.far]) target.onStep = null;
+
+  t.equal(await forget(s), 1);
+  await s.setPolicy(ONE + ON_DEMAND);
+  for (const node of s.cluster.nodes.values()) {
+    if (node.xattrs.has('scoutfs.hide.arc.done')) node.xattrs.clear();
+  }
+
+  t.equal(await stage(s, 'a'), 'done');
+  t.ok((await s.read('a')).equals(bytesOf('a')));
+});
 
 void t.test('a lost record may be in a part that is out of reach', async (t) => {
   const s = await releasedOn('far');

@@ -16,6 +16,7 @@ import { forgetSeenPart } from '../catalogue/coverage.js';
 import { DRILL_TEXT } from '../catalogue/ownership.js';
 import { PART_PREFIX } from '../catalogue/part.js';
 import { startAtPresent } from '../catalogue/scan.js';
+import { catalogueNow } from '../copy/catalogue_now.js';
 import { retireTargets } from '../keeper/retirement.js';
 import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
@@ -35,6 +36,7 @@ import { membersOf } from '../state/members.js';
 import { removeRecordsBefore } from '../state/record.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { firstTenure, readTenure, volumeName, writeTenure } from '../state/tenure.js';
+import { ignoreUnlessFatal } from '../stop.js';
 import type { Context, Effects } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
 import { keyNeeds, proveKeys } from '../store/key_needs.js';
@@ -424,5 +426,11 @@ export async function forgetTarget(ctx: Context, name: string,
     throw errnoError('ENOENT', `the archive has no target ${JSON.stringify(name)}; it has `
       + remaining.join(', '));
   }
+
+  // A lost ledger comes back as the catalogue has it, which may be without the replacing copies.
+  await catalogueNow(ctx).catch((e: unknown) => {
+    ignoreUnlessFatal(e);
+    ctx.log.warn(`cannot write the catalogue: ${asScoutfsError(e).message}; the agent retries`);
+  });
   return forgotten;
 }
