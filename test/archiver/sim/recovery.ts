@@ -220,6 +220,17 @@ export class Recovery {
     for (const target of copies) version.data.archivedOn.add(target);
   }
 
+  /** No agent replaces a destroyed copy on a target that the file's rule has stopped naming. */
+  dropDestroyedPromises(): void {
+    const { stored } = this.site;
+    for (const [target, promises] of this.promises) {
+      for (const [entry, fromMs] of target === ALL ? [] : promises) {
+        const contents = since(entry.versions, fromMs).flatMap(({ data }) => data.good);
+        if (contents.some((each) => stored.isLost([target], each, [target]))) promises.delete(entry);
+      }
+    }
+  }
+
   /** Everything is copied and catalogued, as far as `status` and the time without faults say. */
   noteSettled(): void {
     const { site, site: { history } } = this;

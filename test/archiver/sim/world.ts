@@ -388,6 +388,7 @@ class World {
     if (stored.hasFaults || site.outages.size > 0 || isLagging) {
       await this.pass(TUNING.catalogueMs + 5000);
     }
+    this.recovery.dropDestroyedPromises();
     stored.forgetFaults();
     site.lostBeforeBase.clear();
     this.recovery.noteSettled();
