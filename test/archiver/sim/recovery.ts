@@ -82,7 +82,7 @@ class Comparison {
       [...named, ...older, ...namedBeforeKill].some((path) => this.isLinkOf(path, links));
     if (!isFirm && (isNamed || nodes.length > readable.length ||
       nodes.some((each) => this.isIn(this.result.older, each)))) return;
-    if (nodes.some((node) => this.awaitsMissingCopy(node))) return;
+    if (flaws.length === 0 && nodes.some((node) => this.awaitsMissingCopy(node, versions))) return;
 
     const outcome = readable.length > 0 ? 'returns an earlier version of'
       : nodes.length > 0 ? 'returns no data for' : isNamed ? 'only names' : 'silently omits';
@@ -158,12 +158,13 @@ class Comparison {
   /**
    * "Files without data" in reference/lost-files.md: a roll-forward keeps and names a file whose
    * copies are only missing, where a rebuild returns an older version.
+   * @param versions those that satisfy the claim. An earlier one must be replaced
    */
-  private awaitsMissingCopy(node: SimNode): boolean {
-    const { result, site: { history, stored }, targets } = this;
+  private awaitsMissingCopy(node: SimNode, versions: readonly Version[]): boolean {
+    const { result, site: { stored }, targets } = this;
     if (this.command !== ROLL_FORWARD || countBlocks(node, 'offline') === 0) return false;
 
-    return result.status !== 0 && this.isIn(result.named, node) && history.of(node).versions
+    return result.status !== 0 && this.isIn(result.named, node) && versions
       .filter(({ data }) => data.mtimeNs === node.mtimeNs && data.sizes.has(node.size))
       .flatMap(({ data }) => data.good)
       .some((blocks) => stored.isLost(targets, blocks, targets, 'missing'));
