@@ -12,6 +12,7 @@
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
 import { forgetSeenPart } from '../catalogue/coverage.js';
 import { DRILL_TEXT } from '../catalogue/ownership.js';
 import { PART_PREFIX } from '../catalogue/part.js';
@@ -430,6 +431,7 @@ export async function forgetTarget(ctx: Context, name: string,
   // A lost ledger comes back as the catalogue has it, which may be without the replacing copies.
   await catalogueNow(ctx).catch((e: unknown) => {
     ignoreUnlessFatal(e);
+    if (isNotOwner(e)) return;
     ctx.log.warn(`cannot write the catalogue: ${asScoutfsError(e).message}; the agent retries`);
   });
   return forgotten;
