@@ -134,6 +134,42 @@ void t.test('so does one whose ledger is lost, or whose forget was interrupted',
   }
 });
 
+void t.test('so does one whose ledger the forget of another target has emptied', async (t) => {
+  const { s } = await withDeleted(TWO + FOREVER);
+  await s.setPolicy(TWO.replace('[near, far]', '[]') + FOREVER);
+  await forget(s);
+  for (const key of s.containers(s.far)) s.far.objects.delete(key);
+  await s.with((ctx) => forgetTarget(ctx, 'far'));
+
+  const withoutNear = 'targets: {far: {folder: /f}}\nrules: [{copies: []}]\n';
+  await t.rejects(s.setPolicy(withoutNear + FOREVER), /only target near has/);
+});
+
+for (const fault of ['unreadable', 'corrupt']) {
+  void t.test(`the removal of a forgotten target whose only copy is ${fault}`, async (t) => {
+    const { s } = await withDeleted(TWO.replace('[near, far]', '[near]') + FOREVER);
+    const [key = ''] = s.containers(s.near);
+    if (fault === 'corrupt') s.near.corrupt(key, 40);
+    else refuse(s.near, 'get', [key]);
+
+    for (let attempt = 0; attempt < 2; attempt++) {
+      await s.with(async (ctx) => {
+        for await (const { id, copy } of copiesOn(ctx, ctx.targets.all, [])) {
+          await verifyCopy(ctx, id, copy);
+        }
+      });
+      await s.clock.advance(HOUR_MS);
+    }
+    await s.setPolicy(TO_FAR + FOREVER);
+    await s.once();
+    await forget(s, true);
+
+    const removal = s.setPolicy(ONLY_FAR + FOREVER);
+    if (fault === 'corrupt') await t.rejects(removal, /only target near has/, 'it may be of use');
+    else await t.resolves(removal);
+  });
+}
+
 void t.test('the removal of a forgotten target revives no ledger of a deleted container', async (t) => {
   const { s } = await withDeleted(TWO + FOREVER);
   await s.setPolicy(TO_FAR + FOREVER);

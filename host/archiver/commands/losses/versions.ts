@@ -94,13 +94,15 @@ class LostVersions {
 
     if (evidence.isLive) await this.writeCatalogue();
     await using versions = await readVersions(ctx, await this.retainedParts(), ids);
+    const unlocated: bigint[] = [];
     for (const id of ids) {
       const ledger = await evidence.ledger(id);
       const members = (await versionsIn(versions, id))
         .filter(({ segment }) => ledger === null || !isPurged(ledger, segment));
-      if (ledger === null || isLost(ledger)) await this.checkAllCurrent(id, members);
-      else await this.examine(ledger, members);
+      if (ledger !== null && !isLost(ledger)) await this.examine(ledger, members);
+      else if (!await this.areAllCurrent(members)) unlocated.push(id);
     }
+    await this.checkWereBad(unlocated);
   }
 
   private async listLeaving(): Promise<void> {
@@ -123,11 +125,37 @@ class LostVersions {
     });
   }
 
-  /** Without a ledger, nothing shows which targets have a version. @throws EAGAIN */
-  private async checkAllCurrent(id: bigint, versions: readonly Version[]): Promise<void> {
-    for (const version of versions) {
-      if (await this.isCurrent(version)) continue;
-      throw errnoError('EAGAIN', `container ${id} has lost its ledger`);
+  private async areAllCurrent(versions: readonly Version[]): Promise<boolean> {
+    for (const version of versions) if (!await this.isCurrent(version)) return false;
+    return true;
+  }
+
+  /**
+   * Without a ledger, nothing shows which targets have a version. But `forget` empties a ledger
+   * whose only copies were unreadable, and the catalogue still names those.
+   * @throws EAGAIN
+   */
+  private async checkWereBad(unlocated: readonly bigint[]): Promise<void> {
+    const { ctx, evidence, evidence: { leaving } } = this;
+    const lostError = (id: bigint): Error =>
+      errnoError('EAGAIN', `container ${id} has lost its ledger`);
+
+    for await (const ids of inBatches(unlocated, LEDGERS_PER_SEARCH)) {
+      for (const name of leaving) {
+        if (!await ctx.state.has(STATE.forgotten.of(name))) throw lostError(ids[0] as bigint);
+      }
+
+      const found = await ledgersIn(await this.retainedParts(), ids);
+      for (const id of ids) {
+        const copies = found.get(id)?.ledger.copies ?? [];
+        const isNamed = (name: string): boolean => copies.some(({ target }) => target === name);
+        if (copies.some(isReadable) || !leaving.every(isNamed)) throw lostError(id);
+
+        // As in `examine`: most members of a corrupt container are intact.
+        for (const copy of copies) {
+          if (await evidence.probeLeaving(id, copy) === 'good') throw lostError(id);
+        }
+      }
     }
   }
 
