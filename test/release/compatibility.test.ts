@@ -36,7 +36,7 @@ const SUPERSEDED: Partial<Record<string, string[]>> = {
 t.test('nothing that a release offered is removed or changed incompatibly', async (t) => {
   const now = await describeRelease(repoDir);
   const snapshots = readSnapshots();
-  t.ok(snapshots.length >= 7, 'each release has a snapshot');
+  t.ok(snapshots.length >= 8, 'each release has a snapshot');
   for (const [name, was] of snapshots) {
     t.strictSame(releaseBreaks(was, now), SUPERSEDED[name] ?? [], name);
   }
