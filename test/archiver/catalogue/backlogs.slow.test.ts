@@ -59,7 +59,8 @@ void t.test('a roll-forward after an unfinished first base', async (t) => {
   }
 });
 
-void t.test('adopt enters a timeline without a base again if its entries are lost', async (t) => {
+/** The first rebuilt volume is lost after one part, before its base is complete. */
+async function rebuiltTwice() {
   const s = await Site.archived(ONE + ON_DEMAND);
   const { mount: lost } = await rebuildIn(s);
   await takeover(s, lost.volume());
@@ -67,6 +68,11 @@ void t.test('adopt enters a timeline without a base again if its entries are los
 
   const { mount } = await rebuildIn(s);
   await takeover(s, mount.volume());
+  return { s, mount };
+}
+
+void t.test('adopt enters a timeline without a base again if its entries are lost', async (t) => {
+  const { s, mount } = await rebuiltTwice();
   await archive(s, mount);
   mount.find('.scoutfs-archive/parts').xattrs.clear();
   const ownership = () => s.with((ctx) => ctx.catalogue.ownership(), mount.volume());
@@ -77,13 +83,7 @@ void t.test('adopt enters a timeline without a base again if its entries are los
 });
 
 void t.test('the spare directory shows that the last entered part has been seen', async (t) => {
-  const s = await Site.archived(ONE + ON_DEMAND);
-  const { mount: lost } = await rebuildIn(s);
-  await takeover(s, lost.volume());
-  await s.with((ctx) => ctx.catalogue.write(), lost.volume());
-
-  const { mount } = await rebuildIn(s);
-  await takeover(s, mount.volume());
+  const { s, mount } = await rebuiltTwice();
   mount.find('.scoutfs-archive/parts').xattrs.clear();
 
   t.match(await s.with((ctx) => ctx.catalogue.ownership(), mount.volume()), { owned: true });
