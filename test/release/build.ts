@@ -10,6 +10,8 @@ import { join } from 'node:path';
 import { build } from 'esbuild';
 import { repoDir } from '../lib/shared.js';
 
+/** The last commit of release 0.7.0, the oldest release that a rolling upgrade starts from. */
+export const OLDEST_RELEASE = '767b9f73';
 /** The last commit of release 0.5.0, the first release that restarts in place. */
 export const RELEASE_0_5_0 = '1daa6a82';
 /** The last commit of release 0.6.0. */
