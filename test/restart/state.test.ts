@@ -1,4 +1,4 @@
-/** The restart state of each release opens whole, and any other state is refused. */
+/** The restart state of the oldest supported release opens whole, and any other state is refused. */
 import { closeSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
@@ -10,17 +10,17 @@ import { repoDir } from '../lib/shared.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
-const FIXTURE = join(repoDir, 'test/fixtures/restart/state-1.json');
+const FIXTURE = join(repoDir, 'test/fixtures/restart/state-0.7.0.json');
 const TEXT = readFileSync(FIXTURE, 'utf8');
 const changed = (sections: object) =>
   JSON.stringify({ ...JSON.parse(TEXT) as object, ...sections });
 
-t.test('a state of version 1 is restored whole', async (t) => {
+t.test('the state of release 0.7.0 is restored whole', async (t) => {
   const world = new SimWorld(1);
   const m = await world.run(SimMount.start(world.host(1), await simVolume(world),
     { options: 'relatime' }));
   const state = decodeState(TEXT);
-  t.strictSame(descriptorsOf(state), [41, 30, 27, 25, 26]);
+  t.strictSame(descriptorsOf(state), [45, 34, 31, 29, 30]);
 
   const { client, session, control } = restoreUnstarted(m.process.env, m.client.vol, null, state);
 
