@@ -27,12 +27,16 @@ export function buildPackage(out: string, format: 'deb' | 'rpm', ...options: str
   return stdout.trim();
 }
 
-/** Builds the .deb of an earlier release from the history, with today's dependencies. */
+/**
+ * Builds the .deb of an earlier release from the history, with today's dependencies. Their lock
+ * file selects the modules to package. Release 0.7.0 then lacks prom-client, and serves no metrics.
+ */
 export function buildReleasePackage(commit: string, out: string): void {
   const { dir, remove } = tempDir('scoutfs-release');
   try {
     fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
     execFileSync('bash', ['-e', '-o', 'pipefail', '-c', `git -C "$1" archive "$2" | tar -x
+      cp "$1/package-lock.json" .
       "$0" scripts/build.js product; "$0" scripts/package.js --out "$3" --node "$4" deb`,
     process.execPath, repoDir, commit, out, OTHER_NODE], { cwd: dir, stdio: 'pipe' });
   } finally {

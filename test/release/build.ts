@@ -3,6 +3,8 @@
  *
  * To save time the sources are not type-checked, bundled or optimized; none of that changes what a
  * release sends or stores. The result is kept in dist/releases/.
+ *
+ * Release 0.7.0 cannot serve metrics, because its metrics thread needs the package prom-client.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
