@@ -10,7 +10,7 @@ import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { skipWithoutFuse } from '../../test/lib/mounted.js';
 import { programPath } from '../../test/lib/shared.js';
-import { buildRelease, skipWithoutCommit } from '../../test/release/build.js';
+import { OLDEST_RELEASE, buildRelease, skipWithoutCommit } from '../../test/release/build.js';
 import { optionsOf, refuse } from '../options.js';
 import { columns } from '../output.js';
 import { median } from '../values.js';
@@ -23,7 +23,6 @@ const opts = optionsOf(USAGE, {
   mib: { type: 'string', default: '1024' },
   rounds: { type: 'string', default: '3' },
 });
-const RELEASE_0_4_0 = '9e52927';
 const RATIO_MAX = 1.15;
 const STEPS = ['copy', 'release'] as const;
 const PARTS = [...STEPS, 'daemon', 'total'] as const;
@@ -56,7 +55,7 @@ async function round(program: string): Promise<Round> {
   }
 }
 
-const commit = opts.against ?? RELEASE_0_4_0;
+const commit = opts.against ?? OLDEST_RELEASE;
 const missing = skipWithoutFuse() || skipWithoutCommit(commit);
 if (missing !== false) refuse(missing);
 failOnSignal();

@@ -48,8 +48,6 @@ class Subject {
 }
 
 export class DataExerciser implements Exerciser {
-  /** Release 0.5.0 can neither punch holes nor zero ranges. */
-  canZero = true;
   private readonly rnd: Random;
   private readonly journal: Journal;
   private readonly subjects: Subject[];
@@ -75,8 +73,7 @@ export class DataExerciser implements Exerciser {
   step(): void {
     // some choices cannot be made, such as appending to what is full: choose again
     for (const before = this.journal.nr; this.journal.nr === before;) {
-      const op = OPS.pick(this.rnd);
-      if (op !== 'zero' || this.canZero) this[op](this.rnd.pick(this.subjects));
+      this[OPS.pick(this.rnd)](this.rnd.pick(this.subjects));
     }
   }
 

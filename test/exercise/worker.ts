@@ -3,7 +3,7 @@
  * closes everything, and `resume` reopens and compares. The reply is the operation counts, or a
  * mismatch, which is final.
  *
- *   node worker.js data|data-without-zeroing|names|race DIRECTORY SEED
+ *   node worker.js data|names|race DIRECTORY SEED
  */
 import { inspect } from 'node:util';
 import { DataExerciser } from './data.js';
@@ -24,10 +24,7 @@ let exerciser: Exerciser | null = null;
 function make(): Exerciser {
   if (kind === 'names') return new NamesExerciser(dir, Number(seed));
   if (kind === 'race') return new RaceExerciser(dir, Number(seed));
-
-  const data = new DataExerciser(dir, Number(seed));
-  data.canZero = kind !== 'data-without-zeroing';
-  return data;
+  return new DataExerciser(dir, Number(seed));
 }
 
 function obey(order: Order): Answer {

@@ -1,12 +1,11 @@
 /**
  * Restarts of leaders and followers on real mounts, under the exercisers, contended file locks and
  * a busy archive agent. No call fails, and no mount is fenced. The same holds for a rolling
- * upgrade from release 0.5.0, whose agent keeps running.
+ * upgrade from the oldest supported release, whose agent keeps running.
  */
 import { exec } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { Test } from 'tap';
 import t from 'tap';
@@ -14,39 +13,12 @@ import { Worker } from '../exercise/drive.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
-import { runsRelease, startUser } from '../lib/restarts.js';
-import { until } from '../lib/until.js';
-import { RELEASE_0_5_0, buildRelease, skipWithoutCommit } from '../release/build.js';
+import { repeat, restart, runsRelease, startUser } from '../lib/restarts.js';
+import { OLDEST_RELEASE, buildRelease, skipWithoutCommit } from '../release/build.js';
 
 const RESTARTS = nightly() ? 50 : 2;
 const HOW = { skip: skipWithoutFuse(), timeout: 3_600_000 };
 const run = promisify(exec);
-
-/** An overloaded test host is refused, as it should be. */
-function restart(node: ClusterNode): Promise<void> {
-  return until(async () => {
-    const { status, err } = await node.scoutfs('restart', node.mnt);
-    if (status !== 0 && !err.includes('under less load')) throw new Error(err + node.logTail());
-    return status === 0;
-  }, `node ${node.nr} has restarted`, 600_000);
-}
-
-/** Repeats `round` in the background. @returns a function that ends it, and gives its error */
-function repeat(round: () => Promise<unknown>): () => Promise<unknown> {
-  const state = { isOver: false };
-  const running = (async () => {
-    while (!state.isOver) {
-      await round();
-      await sleep(200);
-    }
-    return '';
-  })().catch(String);
-
-  return () => {
-    state.isOver = true;
-    return running;
-  };
-}
 
 /** The agent has to stage what is read here. */
 async function archiveRound(node: ClusterNode): Promise<void> {
@@ -59,8 +31,8 @@ async function archiveRound(node: ClusterNode): Promise<void> {
 }
 
 /** Mounts the cluster, and calls `restarts` while it is under load. */
-async function underLoad(t: Test, cluster: ClusterMounts, dataKind: string,
-  restarts: () => Promise<void>): Promise<void> {
+async function underLoad(t: Test, cluster: ClusterMounts, restarts: () => Promise<void>):
+Promise<void> {
   t.teardown(() => cluster.end());
   await cluster.mountAll();
   const first = cluster.node(0);
@@ -75,7 +47,7 @@ async function underLoad(t: Test, cluster: ClusterMounts, dataKind: string,
   t.teardown(() => agent.child.kill('SIGKILL'));
 
   const workers = cluster.nodes
-    .map((n) => new Worker(n.nr === 1 ? 'names' : dataKind, n.p(`w${n.nr}`), n.nr + 1));
+    .map((n) => new Worker(n.nr === 1 ? 'names' : 'data', n.p(`w${n.nr}`), n.nr + 1));
   t.teardown(() => { for (const w of workers) w.stop(); });
   const loads = workers.map((w) => repeat(async () => {
     const difference = await w.order({ run: 10 });
@@ -108,7 +80,7 @@ async function underLoad(t: Test, cluster: ClusterMounts, dataKind: string,
 
 t.test('restarts under load', HOW, async (t) => {
   const cluster = await ClusterMounts.make('restarts', { members: 3 });
-  await underLoad(t, cluster, 'data', async () => {
+  await underLoad(t, cluster, async () => {
     for (let i = 0; i < RESTARTS; i++) {
       const leader = await cluster.newLeader();
       await restart(i % 2 === 0 ? leader : cluster.node((leader.nr + 1 + (i >> 1) % 2) % 3));
@@ -116,20 +88,20 @@ t.test('restarts under load', HOW, async (t) => {
   });
 });
 
-t.test(`a rolling upgrade from ${RELEASE_0_5_0} under load`,
-  { ...HOW, skip: HOW.skip || skipWithoutCommit(RELEASE_0_5_0) }, async (t) => {
-    const program = await buildRelease(RELEASE_0_5_0);
+t.test(`a rolling upgrade from ${OLDEST_RELEASE} under load`,
+  { ...HOW, skip: HOW.skip || skipWithoutCommit(OLDEST_RELEASE) }, async (t) => {
+    const program = await buildRelease(OLDEST_RELEASE);
     const cluster = await ClusterMounts.make('restarts', { members: 3 });
     for (const { host } of cluster.nodes) host.program = program;
 
-    await underLoad(t, cluster, 'data-without-zeroing', async () => {
+    await underLoad(t, cluster, async () => {
       // An old leader serves a new mount, and then both releases take part in an election.
       const leader = await cluster.newLeader();
       for (const node of [1, 0, 2].map((offset) => cluster.node((leader.nr + offset) % 3))) {
-        t.ok(runsRelease(node, RELEASE_0_5_0), `node ${node.nr} runs the release`);
+        t.ok(runsRelease(node, OLDEST_RELEASE), `node ${node.nr} runs the release`);
         delete node.host.program;
         await restart(node);
-        t.notOk(runsRelease(node, RELEASE_0_5_0), `node ${node.nr} is upgraded`);
+        t.notOk(runsRelease(node, OLDEST_RELEASE), `node ${node.nr} is upgraded`);
       }
     });
   });

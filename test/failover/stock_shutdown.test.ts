@@ -1,6 +1,6 @@
 /**
- * The less common cases of docs/mounting.md, "Shutdown", in a stock Debian container. Release 0.5.0
- * sets the host up and mounts the volume. stock_guide.ts has the common cases.
+ * The less common cases of docs/mounting.md, "Shutdown", in a stock Debian container. The oldest
+ * supported release sets the host up and mounts the volume. stock_guide.ts has the common cases.
  */
 import { join } from 'node:path';
 import t from 'tap';
@@ -8,7 +8,7 @@ import { skipUnlessNightly } from '../lib/mounted.js';
 import { buildReleasePackage } from '../lib/packages.js';
 import { SingleHost, sparseDevices } from '../lib/single_host.js';
 import { skipWithoutFullStock, stockContainer } from '../lib/stock.js';
-import { RELEASE_0_5_0, skipWithoutCommit } from '../release/build.js';
+import { OLDEST_RELEASE, skipWithoutCommit } from '../release/build.js';
 import { FAILURES, MOUNTED, compareSaved, release, saveFiles, startJob } from './stock_jobs.js';
 
 const READ_RELEASED = 'seq 100000 | cmp - cold';
@@ -47,11 +47,11 @@ const STACKED = `cd /mnt/archive; mkdir -p stacked; [ -e up.meta ] ||
   { truncate -s 9G up.{meta,data}; scoutfs mkfs -A -Q 0,127.0.0.1,12500 up.{meta,data} >&2; }
 scoutfs mount -o metadev_path=up.meta,quorum_slot_nr=0 up.data stacked`;
 
-const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(RELEASE_0_5_0);
+const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(OLDEST_RELEASE);
 
 t.test('shutdown', { skip }, async (t) => {
   const host = new SingleHost(t, stockContainer);
-  buildReleasePackage(RELEASE_0_5_0, join(host.machine.root, 'root/old'));
+  buildReleasePackage(OLDEST_RELEASE, join(host.machine.root, 'root/old'));
   await host.boot();
   await host.run(SET_UP);
 
@@ -64,7 +64,7 @@ t.test('shutdown', { skip }, async (t) => {
   const startReader = (kind: 'login' | 'ordered', stem: string): Promise<string> =>
     host.run(`${release('cold')}\n${startJob(kind, `${READ_RELEASED}; ${saveFiles(stem)}`)}`);
 
-  await t.test('the package upgrade alone protects a mount that was made by hand', async (t) => {
+  await t.test('a mount that was made by hand is protected after a package upgrade', async (t) => {
     await host.run(`umount /mnt/archive; mount /mnt/archive; ${MOUNTED}`);
     await host.run('dpkg -i /dev/mapper/*.deb');
     await startReader('login', 'upgraded');

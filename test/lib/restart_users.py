@@ -2,6 +2,7 @@
 
     python3 restart_users.py holder DIRECTORY CONTROL-FILE
     python3 restart_users.py counter FILE
+    python3 restart_users.py nfs_writer FILE
     python3 restart_users.py service DIRECTORY
 """
 import ctypes, fcntl, mmap, os, select, sys
@@ -88,6 +89,23 @@ def counter(path):
         fcntl.lockf(fd, fcntl.LOCK_UN)
         count += 1
     print(count)
+
+
+def nfs_writer(path):
+    """Writes through one handle as the NFS server, which the daemon recognizes by its name."""
+    with open('/proc/self/comm', 'w') as comm: comm.write('nfsd')
+    os.close(new(path))
+    fd = os.open(path, os.O_WRONLY)
+    data = b''
+    for nr in rounds():
+        record = b'%999d\n' % nr
+        os.pwrite(fd, record, len(data))
+        data += record
+
+    os.fsync(fd)
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    os.close(fd)
+    same(get(path) == data, True, 'the written data')
 
 
 def service(directory):

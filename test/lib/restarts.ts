@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Background } from './background.js';
 import type { ClusterMounts, ClusterNode } from './clustermounts.js';
 import { repoDir } from './shared.js';
@@ -18,6 +19,32 @@ export async function startUser(...args: string[]): Promise<() => Promise<string
     const status = await user.ended;
     return `${user.out.replace('ready\n', '')}${user.err}${status === 0 ? '' : 'failed'}`;
   };
+}
+
+/** Repeats `round` in the background. @returns a function that ends it, and gives its error */
+export function repeat(round: () => Promise<unknown>): () => Promise<string> {
+  const state = { isOver: false };
+  const running = (async () => {
+    while (!state.isOver) {
+      await round();
+      await sleep(200);
+    }
+    return '';
+  })().catch(String);
+
+  return () => {
+    state.isOver = true;
+    return running;
+  };
+}
+
+/** Restarts the node's daemon. An overloaded test host is refused, so it tries again then. */
+export function restart(node: ClusterNode): Promise<void> {
+  return until(async () => {
+    const { status, err } = await node.scoutfs('restart', node.mnt);
+    if (status !== 0 && !err.includes('under less load')) throw new Error(err + node.logTail());
+    return status === 0;
+  }, `node ${node.nr} has restarted`, 600_000);
 }
 
 /** Whether the node's daemon is a program of `buildRelease`. */

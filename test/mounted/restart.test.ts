@@ -9,6 +9,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { ClusterMounts } from '../lib/clustermounts.js';
+import { standInForModule } from '../lib/module_stand_in.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { OTHER_NODE } from '../lib/packages.js';
 import { restartFaults, startUser } from '../lib/restarts.js';
@@ -78,6 +79,24 @@ t.test('applications see only a pause', HOW, async (t) => {
   const { findings, summary } = await cluster.checkReport();
   t.strictSame(findings, []);
   t.equal(summary.mountedClients, 0);
+});
+
+t.test("file locks stop a restart of the leader beside upstream's module", HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restart', { members: 2 });
+  t.teardown(() => cluster.end());
+  const [leader, module] = [cluster.node(0), cluster.node(1)];
+  standInForModule(module);
+  await leader.mount();
+  await module.mount();
+
+  const endUser = await startUser('holder', leader.p('work'), leader.control('rid'));
+  t.match(await leader.scoutfs('restart', leader.mnt),
+    { status: 1, err: new RegExp(`not restarted: file locks are held.*${module.rid}`) });
+  t.ok(leader.isLeader);
+  t.equal(await endUser(), '');
+
+  t.match(await leader.scoutfs('restart', leader.mnt),
+    { status: 0, err: new RegExp(`warning: .*file locks.*${module.rid}`) });
 });
 
 t.test('a kill at any step is an ordinary crash', HOW, async (t) => {
