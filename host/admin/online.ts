@@ -193,7 +193,7 @@ export async function recordDump(io: ToolIo, meta: Device): Promise<void> {
   }
 }
 
-/** Likewise the period of the scheduled dumps. The daemon of an earlier release refuses it. */
+/** Likewise the period of the scheduled dumps. */
 export async function recordDumpPeriod(meta: Device, periodSec: number): Promise<void> {
   for (const { ident } of (await mountsOf(meta)).responsive) {
     await writeControl(`${controlDirOf(ident)}/${HOLDS_FILE}`, `${DUMP_PERIOD} ${periodSec}\n`);

@@ -21,7 +21,8 @@ import { gzipSync } from 'node:zlib';
 import { volumeJson } from '../tools/volume_lines.js';
 import { readControl } from '../env/os/control_access.js';
 import { controlDirOf } from '../env/os/rundir.js';
-import { packageVersion, programUrl } from '../env/paths.js';
+import { programUrl } from '../env/paths.js';
+import { RELEASE } from '../env/release.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import { toJson } from '../util/text.js';
@@ -100,7 +101,7 @@ async function addAll(facts: Facts, files: Files): Promise<void> {
     { ...f, subject: shown(f.subject), text: shown(f.text), advice: shown(f.advice) }, plain))
     .join('\n'));
   files.addJson('doctor.json', { findings });
-  files.add('versions', [`scoutfs ${packageVersion()}`, `node ${process.version} ${process.arch}`,
+  files.add('versions', [`scoutfs ${RELEASE}`, `node ${process.version} ${process.arch}`,
     facts.system.read('/proc/version').trim(), facts.system.read('/etc/os-release').trim(),
   ].join('\n'));
   facts.volumes.forEach((v, i) => {

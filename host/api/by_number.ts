@@ -34,7 +34,7 @@ export class ByNumber extends Descriptor {
     super(realSyscalls, -1);
   }
 
-  /** @returns null on upstream's module, on earlier releases, and for a user other than root */
+  /** @returns null on upstream's module, and for a user other than root */
   static async of(fs: Filesystem): Promise<ByNumber | null> {
     const calls = new ByNumber(fs);
     return await calls.lookup(ROOT_INO).catch(nullIf('ENOTTY', 'EPERM')) && calls;

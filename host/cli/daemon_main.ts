@@ -36,7 +36,7 @@ import { Mount } from '../super.js';
 import { needsAdministrator } from '../super/refusal.js';
 import { rehearse } from '../super/restart/rehearsal.js';
 import { decodeState } from '../super/restart/state.js';
-import type { Daemon, DaemonOptions, Handover } from '../super/restart/succession.js';
+import type { Daemon, Handover } from '../super/restart/succession.js';
 import { REHEARSED, Succession } from '../super/restart/succession.js';
 import { withTimeout } from '../util/async.js';
 import { forceExit } from './forced_exit.js';
@@ -170,7 +170,7 @@ class MountDaemon implements Daemon {
     this.crash();
   }
 
-  private async start(how: StartOptions & DaemonOptions): Promise<Mount> {
+  private async start(how: Omit<StartOptions, 'daemon'>): Promise<Mount> {
     const { cfg, log, countCrossings } = this;
     const options = { ...how, countCrossings, daemon: this, isUnrestricted: cfg.isUnrestricted };
     this.mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir, options);

@@ -23,7 +23,7 @@
 import { styleText } from 'node:util';
 import { Command, CommanderError, Option } from 'commander';
 import type { Env } from '../env/env.js';
-import { packageVersion } from '../env/paths.js';
+import { RELEASE } from '../env/release.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { completeQuotedSuggestions, completeSuggestions } from '../util/suggestions.js';
@@ -271,7 +271,7 @@ function reportFailure(spec: CommandSpec, e: unknown, io: CommandIo): number {
 /** The output for --version and help, or null if the arguments name a command. */
 function aboutProgram(argv: readonly string[], commands: readonly CommandSpec[]): string | null {
   const [word, of] = argv;
-  if (word === '--version') return `scoutfs ${packageVersion()}\n`;
+  if (word === '--version') return `scoutfs ${RELEASE}\n`;
   if (word !== '--help' && word !== '-h' && word !== 'help') return null;
   const spec = commands.find((c) => c.name === of);
   const shown = spec?.subcommands?.find((c) => lastWord(c) === argv[2]) ?? spec;

@@ -11,7 +11,7 @@ import type { DumpUpload } from '../archiver.js';
 import { BLOCK_LG_SIZE } from '../core/format.js';
 import { WARNING } from '../disk/advice.js';
 import type { WallTime } from '../env/clock.js';
-import { packageVersion } from '../env/paths.js';
+import { RELEASE } from '../env/release.js';
 import type { DumpOptions, Dumped } from '../tools/dump/save.js';
 import { dumpVolume } from '../tools/dump/save.js';
 import type { DumpSink } from '../tools/dump/writer.js';
@@ -172,7 +172,7 @@ export async function dumpMetadata(io: CommandIo, request: DumpRequest): Promise
 
   const progress = toolProgress(io, request.isQuiet);
   const opts: DumpOptions = {
-    program: `scoutfs ${packageVersion()}`, random: io.env.random, anonymous, skipsCheck, isCrashed,
+    program: `scoutfs ${RELEASE}`, random: io.env.random, anonymous, skipsCheck, isCrashed,
     onProgress: (step, done, total) => {
       progress.update(step, done, total);
       request.onProgress?.();

@@ -78,10 +78,10 @@ export interface Net {
   /** `closed` is called when receiving fails permanently. @throws EADDRINUSE */
   bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => void,
     closed: (error: ScoutfsError) => void): Promise<UdpSocket>;
-  /** Whether an interface that is up and has a carrier has this address. Default: true. */
-  isOnline?(addr: number): boolean;
-  /** Whether this host has the address, with or without a carrier. Default: false. */
-  isLocal?(addr: number): boolean;
+  /** Whether an interface that is up and has a carrier has this address. */
+  isOnline(addr: number): boolean;
+  /** Whether this host has the address, with or without a carrier. */
+  isLocal(addr: number): boolean;
 }
 
 const LISTEN_BACKLOG = 255;
@@ -331,6 +331,6 @@ function bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => 
 }
 
 /** The machine's sockets. */
-export const realNet: Required<Net> = {
+export const realNet: Net = {
   connect, listen, bindUdp, isOnline: hasCarrier, isLocal: isLocalAddr,
 };

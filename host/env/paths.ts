@@ -5,7 +5,6 @@
  * directory `dist/program/lib/` (scripts/bundle.js). This module is three directories below the
  * package root in both, and it is the only module that depends on its own location.
  */
-import { readFileSync } from 'node:fs';
 
 const isBundled = new URL('.', import.meta.url).pathname.endsWith('/program/lib/');
 
@@ -18,9 +17,4 @@ export function packageUrl(path: string): URL {
 export function programUrl(path: string): URL {
   return isBundled ? new URL(path.slice(path.lastIndexOf('/') + 1), import.meta.url)
     : new URL(`../${path}`, import.meta.url);
-}
-
-export function packageVersion(): string {
-  const file = packageUrl('package.json');
-  return (JSON.parse(readFileSync(file, 'utf8')) as { version: string }).version;
 }

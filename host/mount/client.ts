@@ -272,7 +272,6 @@ export class Client {
   /**
    * Whether the server samples roots in the turn in which it sends them, so that they are newer
    * than every grant that arrives earlier. Ours does; upstream's handles requests concurrently.
-   * Our earlier releases respond one microtask later, too soon for a commit and a lock handover.
    */
   get serverOrdersRoots(): boolean {
     return this.conn.serverHasMembers;

@@ -91,7 +91,7 @@ export function restrictToNetworks(net: Net, networks: readonly Network[],
     bindUdp: (at, received, closed) => net.bindUdp(at, (bytes, from) => {
       if (allowed(from)) received(bytes, from);
     }, closed),
-    isOnline: (addr) => net.isOnline?.(addr) ?? true,
-    isLocal: (addr) => net.isLocal?.(addr) ?? false,
+    isOnline: (addr) => net.isOnline(addr),
+    isLocal: (addr) => net.isLocal(addr),
   };
 }

@@ -356,8 +356,8 @@ export class Quorum {
   /** False if a missing carrier can be the reason why other members are silent. */
   private isOnline(): boolean {
     const { net, slots, slotNr } = this.d;
-    return slots.some((s) => s.nr === slotNr && (net.isOnline?.(s.at.addr) ?? true))
-      || slots.every((s) => s.nr === slotNr || net.isLocal?.(s.at.addr) === true);
+    return slots.some((s) => s.nr === slotNr && net.isOnline(s.at.addr))
+      || slots.every((s) => s.nr === slotNr || net.isLocal(s.at.addr));
   }
 
   private standAtMs(): number {

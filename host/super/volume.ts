@@ -61,7 +61,7 @@ export interface Volume extends OpenVolume {
   memory: HelperMemory;
   /** Calls of the core's exports are counted: for tests. */
   countCrossings: boolean;
-  /** See `DaemonOptions`. */
+  /** See `StartOptions`. */
   isUnrestricted?: boolean | undefined;
 }
 

@@ -22,7 +22,7 @@ export const END_TO_END = 'mounted/package';
 const WITHOUT_SYNC_LOG = /^(mounted\/(?!restart$)|failover\/upgrade|archiver\/mounted\/large$)/;
 const ROTATING_FILES = new Set(readIfExists('test/rotating-files.txt')?.match(/^[^#\s]+/gm));
 /** A quick file that costs this much runs with `slow`, so that `npm test` keeps its budget. */
-const QUICK_FILE_CPU_S = 3.9;
+const QUICK_FILE_CPU_S = 3.5;
 const LONG_TIMEOUT_S = 30_000;
 
 /**

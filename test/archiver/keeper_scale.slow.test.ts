@@ -17,14 +17,12 @@ import { StageService } from '../../host/archiver/stage/stage.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { containerOfKey, ledgerPath } from '../../host/archiver/state/ledger.js';
 import type { Context } from '../../host/archiver/store/context.js';
-import { AGENT } from '../../host/archiver/store/heartbeat.js';
 import { keyNeeds } from '../../host/archiver/store/key_needs.js';
 import { LedgerWatch, missingLedgers } from '../../host/archiver/store/live_totals.js';
 import { requestRepair, setFact } from '../../host/archiver/store/objects.js';
 import type { Tuning } from '../../host/archiver/tuning.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
-import { encodeJson } from '../../host/observe/archive/stored.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { countCalls } from './call_counts.js';
 import { forEachLimit } from '../../host/util/async.js';
@@ -361,11 +359,6 @@ void t.test('agents divide the healing, and each leaves one transfer slot free',
   t.ok(Math.abs(s.containers(s.far).length - count / 2) <= count / 4);
   await s.with((ctx) => heal(ctx, rosters[1]?.healShares));
   t.equal(s.containers(s.far).length, count);
-  await s.with(async (ctx) => {
-    await ctx.state.agentsFile.setXattr(`${AGENT}0`, encodeJson({ id: '0', at: ctx.now() }));
-    await rosters[0]?.beat(ctx, IDLE);
-  });
-  t.strictSame(rosters[0]?.healShares, [], 'a keeper of an earlier release heals alone');
 });
 
 void t.test('one reading serves the earlier versions of all containers', async (t) => {

@@ -10,6 +10,7 @@ import { STATE } from '../../host/archiver/state/keys.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { SPARE_DIR, STATE_FILE } from '../../host/archiver/volume/state_paths.js';
+import { RELEASE } from '../../host/env/release.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { adoptIn, takeover, treeOf } from './restore/site.js';
@@ -169,24 +170,44 @@ void t.test('an agent that is too old for the archive only stages', async (t) =>
   t.equal(s.containers().length, 1);
 });
 
-void t.test('a policy that a running older agent cannot follow is refused', async (t) => {
+void t.test('a change of policy is refused beside an unsupported agent', async (t) => {
   const s = await archived(POLICY);
   const beat = (more: object): Promise<boolean> => s.with((ctx) =>
     ctx.state.agentsFile.setXattr('scoutfs.hide.arc.agent.old',
-      Buffer.from(JSON.stringify({ id: 'old', host: 'h2', pid: 7, at: ctx.now(), ...more }))));
-  await beat({});
-  await t.rejects(s.setPolicy(`${POLICY}verify_online: 1d`), /agent on h2.*'verify_online'/);
-  await beat({ verifies: true });
-  await s.setPolicy(`${POLICY}verify_online: 1d`);
-  await t.rejects(s.setPolicy(`${POLICY}max_delay: 1h`), /agent on h2.*'max_delay'/);
-  await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /shorter 'keep' at once/);
+      encodeJson({ id: 'old', host: 'h2', pid: 7, at: ctx.now(), ...more })));
+  const shorter = POLICY.replace('1h', '1m');
+
+  for (const fields of [{}, { version: 6 }, { version: 7, release: '0.6.9' }]) {
+    await beat(fields);
+    await t.rejects(s.setPolicy(shorter),
+      /agent on h2 \(pid 7\) is older than release 0.7.0: upgrade or stop it/);
+  }
+  for (const release of [undefined, '0.7.0', '0.10.0', '1.0.0']) {
+    await beat({ version: 7, release });
+    await t.resolves(s.setPolicy(POLICY), `release ${release}`);
+  }
+
+  await beat({ version: 6 });
   await s.clock.advance(2 * MINUTE_MS);
-  await s.with((ctx) =>
+  await t.resolves(s.setPolicy(POLICY), 'the agent has stopped');
+});
+
+void t.test("an unsupported 'run --once' counts for a week, or until the next", async (t) => {
+  const s = await archived(POLICY);
+  const oldOnce = (): Promise<boolean> => s.with((ctx) =>
     ctx.state.file.setXattr(STATE.once.xattr, encodeJson({ host: 'h3', at: ctx.now() })));
-  await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /'run --once', on h3/);
-  await s.setPolicy(`${POLICY}max_delay: 1h`);
+
+  await oldOnce();
+  await s.clock.advance(6 * DAY_MS);
+  await t.rejects(s.setPolicy(POLICY), /'run --once', on h3, is older .*archive run --once/);
+  await s.clock.advance(DAY_MS);
+  await t.resolves(s.setPolicy(POLICY));
+
+  await oldOnce();
   await s.once();
-  t.match(ownerKeys(s), [/^n\/owner\.1\.\d+\.0+1\.3\./]);
+  await t.resolves(s.setPolicy(POLICY));
+  t.equal((await s.with((ctx) => ctx.state.get(STATE.once)))?.release, RELEASE);
+  t.match(ownerKeys(s), [/^n\/owner\.1\.\d+\.0+1\.6\./], 'the original timeline stays below 7');
 });
 
 void t.test('an owner without an agent is alive on the host that has it mounted', async (t) => {

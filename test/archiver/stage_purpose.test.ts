@@ -1,10 +1,10 @@
 /**
- * A stage keeps its purpose in a call between agents of this release and of release 0.5.0.
+ * A stage keeps its purpose in a call between agents of this release and of release 0.7.0.
  */
 import t from 'tap';
 import { decodePurpose, encodePurpose } from '../../host/archiver/stage/purpose.js';
 
-/** The fields that 0.5.0 sends. It treats any other value of a flag as false. */
+/** The fields that 0.7.0 sends. It treats any other value of a flag as false. */
 const CALLS = [
   ['waiter', { urgent: true }],
   ['container', { speculative: true, urgent: true }],

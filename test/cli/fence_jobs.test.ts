@@ -35,7 +35,8 @@ function setUp(t: Test, scripts: { program?: string; agent?: string },
   };
   const lines: string[] = [];
   const log = (line: string): void => { lines.push(line); };
-  const jobs = new FenceJobs({ clock: realClock, net: {}, setup: () => setup, out: log, err: log });
+  const net = { isLocal: () => false };
+  const jobs = new FenceJobs({ clock: realClock, net, setup: () => setup, out: log, err: log });
   t.teardown(() => { jobs.stop(); });
   const read = (path: string): string =>
     fs.existsSync(join(dir, path)) ? fs.readFileSync(join(dir, path), 'utf8').trim() : '';

@@ -259,6 +259,20 @@ t.test('a reworded finding is no news, and still explains its consequences', asy
   t.match(await timer.run({ ...NOT_UPLOADED, ...down('t-2') }), 'New:', 'another target');
 });
 
+t.test('an alert that 0.7.0 has stored under another key neither ends nor repeats', async (t) => {
+  const timer = new Timer();
+  t.match(await timer.run(down('t-1')), 'New:');
+
+  timer.reboot();
+  const path = join(timer.root, 'var/state');
+  const stored: unknown = JSON.parse(fs.readFileSync(path, 'utf8'));
+  fs.writeFileSync(path,
+    JSON.stringify(stored, (name, value: unknown) => (name === 'key' ? 'from the text' : value)));
+
+  t.equal(await timer.run(down('t-1')), '');
+  t.match(await timer.run(down()), 'No longer found');
+});
+
 t.test('different faults of one check and subject are different alerts', async (t) => {
   const overdue = (name: 'copy' | 'heal'): Host =>
     ({ report: { tasks: [{ name, successAgeSec: null, overdue: true }] } });

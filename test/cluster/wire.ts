@@ -354,6 +354,10 @@ export class WireNet implements ProcessNet {
     return true;
   }
 
+  isLocal(): boolean {
+    return false;
+  }
+
   async bindUdp(at: Endpoint, received: (bytes: Uint8Array, from: Endpoint) => void):
   Promise<UdpSocket> {
     const { udp } = this.wire;

@@ -9,7 +9,7 @@ import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import t from 'tap';
 import { INSTALLATIONS } from '../../host/env/os/installations.js';
-import { packageVersion } from '../../host/env/paths.js';
+import { RELEASE } from '../../host/env/release.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { buildPackage } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';
@@ -32,7 +32,7 @@ fails() { if "$@" 2>/tmp/error; then return 1; fi; }
 up() { mount -t scoutfs -o metadev_path=/root/meta,quorum_slot_nr=0 /root/data /mnt; }
 log=/var/log/scoutfs/scoutfs.log
 fails command -v node
-[ "$(scoutfs --version)" = 'scoutfs ${packageVersion()}' ]
+[ "$(scoutfs --version)" = 'scoutfs ${RELEASE}' ]
 scoutfs install-helpers --remove | grep 'nothing to do'
 scoutfs-fenced --help >/dev/null
 zgrep -q metadev_path /usr/share/man/man8/scoutfs.8.gz

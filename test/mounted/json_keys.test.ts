@@ -15,9 +15,9 @@ t.setTimeout(TIMEOUT_MS);
 t.test('no --json key of a release is removed or has another type',
   { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
     const now = await recordJsonKeys(programPath('scoutfs'));
-    const snapshots = readSnapshots().filter(([, was]) => was.json !== undefined);
+    const snapshots = readSnapshots();
     t.ok(snapshots.length > 0, 'a snapshot has --json keys');
-    for (const [name, was] of snapshots) t.strictSame(jsonBreaks(was.json ?? {}, now), [], name);
+    for (const [name, was] of snapshots) t.strictSame(jsonBreaks(was.json, now), [], name);
     // By name, because some lists are filled only at times. Ids in capitals are data.
     const namesOf = (keys = {}): string[] => Object.keys(keys).flatMap((path) => path.split(/\W/));
     const released = new Set(snapshots.flatMap(([, was]) => namesOf(was.json)));

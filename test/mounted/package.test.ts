@@ -31,9 +31,9 @@ function installed(tt: Test, name: string, source: string): void {
   mkdirSync(project);
   writeFileSync(join(project, 'package.json'), '{ "type": "module" }');
   run(project, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', source);
-  writeFileSync(join(project, 'a.js'), 'import { Mount, ScoutfsError, format, mkfs } from "scoutfs";\n' +
-    'console.log(typeof Mount.start, typeof mkfs, ScoutfsError.name, format.SuperBlock.size > 0);');
-  tt.equal(run(project, 'node', 'a.js').trim(), 'function function ScoutfsError true', 'the library');
+  writeFileSync(join(project, 'a.js'), 'import { ScoutfsError, openFile } from "scoutfs";\n' +
+    'console.log(typeof openFile, ScoutfsError.name);');
+  tt.equal(run(project, 'node', 'a.js').trim(), 'function ScoutfsError', 'the library');
   const skip = skipWithoutFuse();
   if (skip !== false) {
     tt.pass('a mount works', { skip });

@@ -174,9 +174,8 @@ t.test('a new host that a member cannot fence does not stay mounted', { skip }, 
       grep "fencing of this host (10.0.0.4) is not verified on 10.0.0.1.*was unmounted" out
       grep "status 1" out; grep "^#.* /mnt/archive " /etc/fstab; [ -z "$(findmnt /mnt/archive)" ]'
 
-    # The host gets the member's capacity, from a field that release 0.5.0 ignores.
+    # The host gets the member's capacity.
     grep capacity=1P /scratch/node4/etc/fstab
-    sed '1d; /^#/d; /^sha256/d' old.join | base64 -d | grep '"newerOptions":."capacity=1P"'
 
     # A host that was mounted by hand stays mounted, and doctor finds it.
     node4 'sed -i "s/^#//" /etc/fstab; mount /mnt/archive

@@ -52,7 +52,7 @@ t.test('the agent\'s barrier covers a later transaction of another mount', { ski
   await using anchor = await openFile(own.p('anchor'), 'scan');
   const commits = own.counter('trans_commit_fsync');
   await anchor.sync();
-  t.equal(own.counter('trans_commit_fsync'), commits + 1, 'the barrier of release 0.3.0 commits');
+  t.equal(own.counter('trans_commit_fsync'), commits + 1, 'an fsync with O_NOATIME commits');
 });
 
 t.test('archive, release, crash and stage', { skip }, async (t) => {

@@ -3,13 +3,11 @@
  * If this test fails, add the abbreviation to the command's `abbreviations`.
  */
 import t from 'tap';
+import type { CommandSpec } from '../../host/cli/command.js';
 import { withSubcommands } from '../../host/cli/command.js';
 import { COMMANDS } from '../../host/cli/commands.js';
 import { optionsMatching } from '../../host/cli/frame.js';
 import { readSnapshots } from './snapshots.js';
-
-/** 0.3.0 refuses these as ambiguous, and a wrong guess would change what a repair keeps. */
-const REFUSED = /^repair --(a|k|ke|kee|keep|keep-|da|dat|data|data-)$/;
 
 t.test('abbreviations of long options keep their meaning', async (t) => {
   for (const [release, { facts }] of readSnapshots()) {
@@ -26,6 +24,15 @@ t.test('abbreviations of long options keep their meaning', async (t) => {
         }
       }
     }
-    t.strictSame(broken.filter((each) => !REFUSED.test(each)), [], release);
+    t.strictSame(broken, [], release);
   }
+});
+
+t.test('a listed abbreviation outlasts a new option with its prefix', async (t) => {
+  const options = ['policy', 'port'].map((long) => ({ long, description: '' }));
+  const spec: CommandSpec =
+    { name: 'c', group: 'Setup', args: [], description: '', options, run: async () => 0 };
+
+  t.strictSame(optionsMatching(spec, 'po'), ['policy', 'port']);
+  t.strictSame(optionsMatching({ ...spec, abbreviations: { po: 'policy' } }, 'po'), ['policy']);
 });

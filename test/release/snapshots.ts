@@ -10,8 +10,7 @@ import type { Surface } from './surface.js';
 export const SNAPSHOT_DIR = join(fixturesDir, 'releases');
 
 export interface Snapshot extends Surface {
-  /** Absent in the first two releases. */
-  json?: JsonKeys;
+  json: JsonKeys;
 }
 
 export function readSnapshots(): [fileName: string, snapshot: Snapshot][] {

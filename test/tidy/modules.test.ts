@@ -6,8 +6,14 @@ import { repoDir } from '../lib/shared.js';
 import { directoryCycles, directoryImports, graphOf, importCycles, unusedExports } from
   './module_graph.js';
 
-/** The public library, and the modules that are loaded by a computed path. */
-const ENTRIES = ['host/index.ts', 'host/env/archive_libs.ts'];
+const ENTRIES = [
+  'host/index.ts',
+  // It is loaded by a computed path.
+  'host/env/archive_libs.ts',
+  // core/format.test looks up each name of upstream's format in them.
+  'host/core/constants.ts',
+  'host/core/format.ts',
+];
 const HAS_CHECKED_EXPORTS = /^(host|test\/lib)\//;
 const IMPORTS_WHOLE_MODULE = /\bimport\(|\* as \w+ from\s+'\./;
 

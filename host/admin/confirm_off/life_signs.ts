@@ -92,7 +92,7 @@ async function probePort({ net }: Env, at: Endpoint, found: Evidence): Promise<v
 
 async function probeAddress(env: Env, addr: number, volumes: readonly VolumeRecords[],
   found: Evidence): Promise<void> {
-  if (env.net.isLocal?.(addr) === true) {
+  if (env.net.isLocal(addr)) {
     found.signs.push(`${ipv4String(addr)} is an address of this host`);
     return;
   }

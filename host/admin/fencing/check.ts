@@ -115,7 +115,7 @@ interface DeviceTest extends PowerStatus {
 
 async function offFault(net: Pick<Net, 'isLocal'>, { addrs, agent }: FenceDevice,
   skippedFsid: bigint | null): Promise<string | null> {
-  if (addrs.some((addr) => net.isLocal?.(addr) === true)) {
+  if (addrs.some((addr) => net.isLocal(addr))) {
     return `${basename(agent)} reports that this host is off: check that the line names the ` +
       'device of this host';
   }
@@ -170,7 +170,7 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     failures.push({ text: `${subject}: ${why}`, isUnknown });
     io.out(`${subject}: FAILED: ${why}`);
   };
-  const isLocal = (addr: number): boolean => io.env.net.isLocal?.(addr) === true;
+  const isLocal = (addr: number): boolean => io.env.net.isLocal(addr);
   const { all } = await clusterAddrs(skippedFsid, (ident) => {
     fail(`mount ${ident}`, 'it is not responding, so the hosts of its cluster are unknown', true);
   });

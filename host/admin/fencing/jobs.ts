@@ -123,7 +123,7 @@ export class FenceJobs {
   private async run(r: FenceRequest): Promise<void> {
     const report = (): void => {
       timer = this.d.clock.after(PROGRESS_MS, report);
-      // Mounts of earlier releases have no such file.
+      // Upstream's module has no such file.
       writeControl(join(r.dir, 'progress'), '1').catch(() => undefined);
     };
     let timer = this.d.clock.after(0, report);
@@ -151,7 +151,7 @@ export class FenceJobs {
     if (typeof failure === 'string' && devices.length > 0 && !this.isStopping) {
       if (run !== '') d.out(`rid ${r.rid}: ${failure}`);
       const addr = parseIpv4(r.ipv4Addr);
-      if (d.net.isLocal?.(addr) === true) {
+      if (d.net.isLocal(addr)) {
         d.out(`rid ${r.rid}: ${r.ipv4Addr} is this host: the leader fences the mount itself`);
         this.leftToLeader.add(r.dir);
         return;

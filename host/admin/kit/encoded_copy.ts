@@ -6,7 +6,7 @@
  *     │  └ the count of lines
  *     └ the line's number, with as many digits as the count
  *
- * The lines are comments, so that release 0.4.0 ignores them.
+ * The lines are comments, so they are no part of the text that they encode.
  *
  * Invariants
  *   - white space, case and the `#` carry no information

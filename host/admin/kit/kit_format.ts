@@ -13,7 +13,6 @@
  *
  * Invariants
  *   - every later release reads this format (docs/reference/recovery-kit.md)
- *   - release 0.4.0 reads a kit that is written today
  *   - a kit has only files that its policy names, so it cannot install any other
  *   - no error quotes a line, because it could be a secret
  */

@@ -31,7 +31,7 @@ export interface JoinFile extends Devices {
   dir: string;
   /** The mount options that apply to every host. */
   options: string[];
-  /** More of them. Release 0.5.0 would refuse these, and ignores this field. */
+  /** More of them, in a file of release 0.6.0 or 0.7.0. */
   newerOptions?: string[];
   /** The text of the key file. */
   clusterKey: string;

@@ -30,7 +30,6 @@ export async function withPolicyLock<T>(ctx: Context, change: () => Promise<T>):
     if (lease !== null && others.length === 0) return await change();
     await lease?.[Symbol.asyncDispose]();
 
-    // A waiter of 0.6.0 writes the same name and value in each attempt.
     observer.keep(others);
     for (const name of others) {
       const unchangedMs = observer.unchangedMs(name, await file.getXattr(name));

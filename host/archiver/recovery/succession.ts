@@ -5,7 +5,7 @@
  *   - nothing here writes to a target
  *   - the tenure is stored before the volume enters the parts, which ends its refusal to write
  *   - each new owner begins a timeline, which names what its tree has of the earlier ones
- *   - a drill enters no parts, so that agents of earlier releases only stage there, too
+ *   - a drill enters no parts, so its volume cannot write to the catalogue
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';

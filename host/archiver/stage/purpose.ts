@@ -2,7 +2,7 @@
  * Why data is staged. The purpose alone decides a stage's priority on the targets and its claim on
  * the data device.
  *
- * Invariant: a call to another agent has the purpose as flags, which earlier releases understand.
+ * Invariant: a call to another agent has the purpose as flags, which release 0.7.0 understands.
  */
 import type { Fields } from '../../observe/archive/stored.js';
 

@@ -3,8 +3,8 @@
  *
  *   state: arc.rescan   {policy, placement, started, endSeq, periodic, stagesByRule}
  *
- * It stays valid under every policy with the same placement id. Agents of earlier releases know
- * only `policy`, and replace it after any change of the policy; the others then follow them.
+ * It stays valid under every policy with the same placement id. One that an earlier release has
+ * stored can have only `policy`.
  */
 import type { Policy } from '../policy/policy.js';
 import { idOf } from '../policy/revision.js';

@@ -232,10 +232,10 @@ export const ON_STATE = {
 
 export const ON_AGENTS = {
   agent: family('arc.agent.ID', 'archiver/store/heartbeat.ts', {
-    meaning: "an agent's heartbeat, counters and task times; the results of its write probes "
-      + '(`reached`, `unreached`), `standby`, the shares whose files it may be copying to tape '
-      + '(`copying`), the pending stage requests by user and time (`backlogs`), and the targets '
-      + 'with `drives 0` (`driveless`; only agents with this key take calls)',
+    meaning: "an agent's heartbeat, `release`, counters and task times; the results of its write "
+      + 'probes (`reached`, `unreached`), `standby`, the shares whose files it may be copying to '
+      + 'tape (`copying`), the pending stage requests by user and time (`backlogs`), and the '
+      + 'targets with `drives 0` (`driveless`)',
     ifLost: rewritten('the next heartbeat replaces it'),
   }),
   offer: family('arc.offer.ID.JOB', 'archiver/agent/helping.ts', {

@@ -22,7 +22,7 @@ async function ownWaits(io: CommandIo, volume: MountedVolume): Promise<QueueStat
   return own.length > 0 ? own : entries;
 }
 
-/** It is readable also with `users: off`, and with an agent of an earlier release. */
+/** It is readable also with `users: off`. */
 async function agentReport({ ident, root }: MountedVolume): Promise<AgentReport | null> {
   return reportIn(new Map([[REPORT_FILE, await root.readControlFile(ident, REPORT_FILE)]]));
 }

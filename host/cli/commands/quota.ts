@@ -154,7 +154,7 @@ export const quotaRestoreCommand: CommandSpec = {
     required(args, 'path');
     // Everything is validated before the first change.
     const rules = await readRules(process.stdin).catch((e: unknown) => {
-      // Scripts for upstream and for earlier releases read syntax errors from standard output.
+      // Scripts for upstream read syntax errors from standard output.
       const { errno, message } = asScoutfsError(e);
       if (errno === 'EINVAL') io.out(message);
       throw e;

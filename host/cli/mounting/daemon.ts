@@ -28,7 +28,7 @@ export interface DaemonConfig {
   logLevel: string;
   /** The dead mount on `dir`. The start is cancelled if that is unmounted meanwhile. */
   deadRid?: string | undefined;
-  /** See `DaemonOptions`. It is no mount option, so that only `recover` can request it. */
+  /** See `StartOptions`. It is no mount option, so that only `recover` can request it. */
   isUnrestricted?: boolean | undefined;
 }
 

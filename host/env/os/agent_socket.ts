@@ -169,7 +169,7 @@ async function prepareDirectory(): Promise<void> {
     throw errnoError('EPERM', `${socketDir()} must be a directory that only root can write to`);
   }
 
-  // An earlier release or an administrator can have created them under a strict umask.
+  // They can have been created under a strict umask.
   addPermissions(runRoot(), 0o011);
   addPermissions(socketDir(), 0o055);
 

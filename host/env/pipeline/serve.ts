@@ -6,14 +6,14 @@
 import { parentPort, workerData } from 'node:worker_threads';
 import { ScoutfsError, assert } from '../../observe/errors.js';
 import { loadFfi } from '../ffi.js';
-import { packageVersion } from '../paths.js';
+import { RELEASE } from '../release.js';
 import { HASH, SHA256 } from './hash.js';
 import type { Loan, Reply, Request, Start, Task } from './task.js';
 
 export function serveTasks(tasks: readonly Task<never, unknown>[]): void {
   const [port, ffi] = [parentPort, loadFfi()];
   assert(port !== null && ffi !== null, 'a worker thread has a parent and koffi');
-  if (workerData !== packageVersion()) throw new Error('another version was installed meanwhile');
+  if (workerData !== RELEASE) throw new Error('another version was installed meanwhile');
   const byName = new Map([HASH, SHA256, ...tasks].map((task) => [task.name, task]));
   const aborts = new Map<number, AbortController>();
   const [urgent, others] = [[] as Start[], [] as Start[]];

@@ -11,7 +11,7 @@ import { Worker } from 'node:worker_threads';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Ffi } from '../ffi.js';
 import { loadFfi } from '../ffi.js';
-import { packageVersion } from '../paths.js';
+import { RELEASE } from '../release.js';
 import type { Failure, Job, Loan, Reply, Request, Task } from './task.js';
 import { runInline } from './task.js';
 
@@ -116,7 +116,6 @@ export class WorkerThread {
 export class Workers {
   warn: ((message: string) => void) | null = null;
   private readonly threads = new Set<WorkerThread>();
-  private readonly version = packageVersion();
   private seenBytes = 0;
   private canStart = true;
 
@@ -142,7 +141,7 @@ export class Workers {
     try {
       const ffi = loadFfi();
       if (ffi === null) return null;
-      const worker = new Worker(this.program, { workerData: this.version,
+      const worker = new Worker(this.program, { workerData: RELEASE,
         resourceLimits: { maxYoungGenerationSizeMb: YOUNG_GENERATION_MB } });
       const thread = new WorkerThread(worker, ffi, (reason, hasStarted) => {
         this.threads.delete(thread);

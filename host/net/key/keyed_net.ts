@@ -99,7 +99,7 @@ export function requireKey(net: Net, d: KeyedNetDeps): Net {
       keyed = new KeyedDatagrams(socket, { ...d, received });
       return keyed;
     },
-    isOnline: (addr) => net.isOnline?.(addr) ?? true,
-    isLocal: (addr) => net.isLocal?.(addr) ?? false,
+    isOnline: (addr) => net.isOnline(addr),
+    isLocal: (addr) => net.isLocal(addr),
   };
 }

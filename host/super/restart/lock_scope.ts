@@ -2,8 +2,7 @@
  * Whether file locks stay cluster-wide across a restart. The leader's restart causes an election,
  * and if upstream's module wins it, a lock no longer excludes the processes of other mounts.
  *
- * The inputs are the server's debug views, which are empty on a mount that is not the leader. The
- * command reads them too, because a daemon of 0.5.0 makes no such check.
+ * The inputs are the server's debug views, which are empty on a mount that is not the leader.
  */
 import { isMarkedRid } from '../../net/rid_mark.js';
 import { linesOf } from '../member_states.js';

@@ -45,16 +45,6 @@ export interface Daemon {
   crash(): never;
 }
 
-/** Options of `Mount.start` that the library lacks. */
-export interface DaemonOptions {
-  /** For restarts, which cannot replace another program. */
-  daemon?: Daemon;
-  /** For the private mount of a recovery: it enforces neither retention nor quotas. */
-  isUnrestricted?: boolean | undefined;
-  /** The mount of this process's previous program, which is continued. */
-  succession?: Succession | undefined;
-}
-
 export function commandOf(daemon: Daemon, { node, main }: DaemonProgram, handover: Handover):
 string[] {
   return [node, main, daemon.config, JSON.stringify(handover)];

@@ -24,6 +24,7 @@ const writeUnnamed = (dir: string, open: string, mib: number): Promise<unknown> 
 for _ in range(${mib}): assert os.write(fd, os.urandom(${MIB})) == ${MIB}`], { cwd: dir });
 const tmpfile = (flags = '0'): string =>
   `fd = os.open('.', os.O_TMPFILE | os.O_RDWR | ${flags}, 0o600)`;
+const STAGING = 'os.O_NOATIME | os.O_NONBLOCK | os.O_ASYNC';
 const UNLINKED = "fd = os.open('name', os.O_CREAT | os.O_RDWR); os.unlink('name')";
 
 t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 }, async (t) => {
@@ -45,7 +46,7 @@ t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 
   });
 
   await t.test('its open files are in use', async (t) => {
-    const names = ['program', 'read', 'agent', 'earlier agent'];
+    const names = ['program', 'read', 'agent', 'backup'];
     for (const name of names) fs.copyFileSync('/bin/sleep', join(root, name));
     const upper = (name: string): string => node.p(`upper/${name}`);
 
@@ -54,7 +55,7 @@ t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 
     const files = [
       await fs.promises.open(join(root, 'read'), O_RDONLY | O_NONBLOCK),
       await openFile(upper('agent'), 'scan'),
-      await fs.promises.open(upper('earlier agent'), O_NOATIME | O_NONBLOCK),
+      await fs.promises.open(upper('backup'), O_NOATIME | O_NONBLOCK),
     ];
     t.teardown(() => Promise.all(files.map((file) => file[Symbol.asyncDispose]())));
 
@@ -62,7 +63,7 @@ t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 
     const inos = names.map((name) => fs.statSync(upper(name), { bigint: true }).ino);
     const uses = (): Promise<unknown[]> => Promise.all(inos.map((ino) => volume.openFor(ino)));
     await until(async () => !(await uses()).includes('writing'), 'the RELEASEs');
-    t.strictSame(await uses(), ['reading', 'reading', null, null]);
+    t.strictSame(await uses(), ['reading', 'reading', null, 'reading']);
   });
 
   await t.test('its temporary files wait for space, and leave the reserve to agents', async (t) => {
@@ -83,8 +84,8 @@ t.test('a container on the volume', { skip: skipWithoutFuse(), timeout: 600_000 
       t.notOk(hasEnded, 'it waits');
     }
 
-    await t.resolves(writeUnnamed(node.mnt, tmpfile('os.O_NOATIME'), 1),
-      'the staging file of release 0.6.0 does not wait');
+    await t.resolves(writeUnnamed(node.mnt, tmpfile(STAGING), 1),
+      "an agent's staging file does not wait");
 
     agent.child.kill('SIGCONT');
     await t.resolves(Promise.all(writes));

@@ -216,7 +216,7 @@ t.test('programs that walk the tree', HOW, async (t) => {
     fs.closeSync(await realSyscalls.openInode(volume.fd, ino, fs.constants.O_RDONLY));
     fs.closeSync(fs.openSync(released, O_PATH));
     t.doesNotThrow(() => { fs.closeSync(fs.openSync(released, O_NOATIME | O_NONBLOCK)); },
-      'as the library of 0.4.0 opens it');
+      'O_NOATIME without O_NOFOLLOW');
     t.equal(rig.sh('ln -s /bin/sh ../scoutfs; ../scoutfs -c "echo opened <work/released"'),
       'opened\n', "a stand-in for upstream's utility");
     t.equal(rig.read('work/released'), TEXT, 'archive stage');

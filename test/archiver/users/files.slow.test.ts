@@ -251,8 +251,8 @@ void t.test('pin_for, and an agent of an earlier release', async (t) => {
   await site.ask(ALICE, 'pin', ['a1']);
   t.strictSame([await site.online('a1'), await site.online('a1')], [['a1'], []]);
   site.s.mount.setXattr('.scoutfs-archive/agents', 'scoutfs.hide.arc.agent.z',
-    encodeJson({ id: 'z', host: 'old', at: nowMs(site.s.clock) }));
-  await t.rejects(site.ask(ALICE, 'pin', ['a1']), /agent on old .* ignores pins/);
+    encodeJson({ id: 'z', host: 'old', pid: 7, at: nowMs(site.s.clock) }));
+  await t.rejects(site.ask(ALICE, 'pin', ['a1']), /agent on old .* older than release 0.7.0/);
 });
 
 void t.test('pending stage requests are bounded for each user', async (t) => {

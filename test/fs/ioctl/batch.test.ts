@@ -258,23 +258,18 @@ t.test('each staged file passes the throttle once, also in concurrent calls', as
     [[null, null], requests.map((r) => r.ino)]);
 });
 
-t.test('a call has 1,024 inodes, or 256 with an earlier daemon', async (t) => {
+t.test('a call has 1,024 inodes', async (t) => {
   const inos = Array.from({ length: 1100 }, (_, i) => BigInt(i + 1));
-  for (const [inodesMax, expected] of
-    [[1024, [1024, 76, 1024, 76]], [256, [1024, 256, 256, 256, 256, 76, 256, 256, 256, 256, 76]]] as const) {
-    const sizes: number[] = [];
-    const batches = new Batches((_name, requests, results) => {
-      const nr = requests.length / REQUEST.END;
-      sizes.push(nr);
-      for (let i = 0; i < nr; i++) results[i * RESULT.END] = RESULT.END;
-      return nr > inodesMax ? Promise.reject(errnoError('EINVAL')) : Promise.resolve(nr);
-    });
-    for (let i = 0; i < 2; i++) {
-      const statuses = await batches.release(inos.map((ino) => ({ ino, dataVersion: 0n })));
-      t.equal(statuses.map((r) => r.ino).join(), inos.join());
-    }
-    t.strictSame(sizes, expected);
-  }
+  const sizes: number[] = [];
+  const batches = new Batches((_name, requests, results) => {
+    const nr = requests.length / REQUEST.END;
+    sizes.push(nr);
+    for (let i = 0; i < nr; i++) results[i * RESULT.END] = RESULT.END;
+    return Promise.resolve(nr);
+  });
+  const statuses = await batches.release(inos.map((ino) => ({ ino, dataVersion: 0n })));
+  t.equal(statuses.map((r) => r.ino).join(), inos.join());
+  t.strictSame(sizes, [1024, 76]);
 
   const refusing = new Batches(() => Promise.reject(errnoError('EINVAL')));
   await t.rejects(refusing.describe(inos, {}), errnoError('EINVAL'));

@@ -45,7 +45,8 @@ export class Relay {
       listen: (at, ms, accept) => inner.listen(at, ms, accept),
       bindUdp: (at, received, closed) => inner.bindUdp(at, received, closed),
       kill: () => { inner.kill(); },
-      isOnline: (addr) => inner.isOnline?.(addr) ?? true,
+      isOnline: (addr) => inner.isOnline(addr),
+      isLocal: () => false,
       connect: async (to: Endpoint, o: ConnectOptions) =>
         this.link = new HostileLink(this, await inner.connect(to, o)),
     };
