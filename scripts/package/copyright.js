@@ -45,13 +45,13 @@ function paragraph(fields) {
     .join('');
 }
 
-/** Adds the copyright holders: those in the licence text, or else the package's author. */
-function withHolders({ name, license, text, author }) {
+/** Adds the copyright holders that the licence text names. */
+function withHolders({ name, license, text }) {
   const holders = [...text.matchAll(COPYRIGHT_LINE)].map(([, holder]) => holder);
-  if (holders.length === 0 && author === undefined) {
+  if (holders.length === 0) {
     throw new Error(`${name} names no copyright holder: add it to scripts/package/copyright.js`);
   }
-  return { license, text, holders: holders.length > 0 ? holders : [author.name ?? author] };
+  return { license, text, holders };
 }
 
 /** The works in an installed npm package. */

@@ -20,9 +20,8 @@ import { pathsIn, run, write } from './files.js';
 import { DOC_DIR, NODE_PATH, pkg } from './metadata.js';
 import { stageNode } from './node.js';
 
-/** Parts of npm packages that are never loaded: musl builds, build scripts, tests and manuals. */
-const UNUSED = [/\/@koromix\/.*\/musl_\w+$/, /\/koffi\/(doc|cnoke\.cjs|.*\/trampolines\.cjs)$/,
-  /\/bintrees\/test$/, /\/\.(npmignore|travis\.yml)$/];
+/** Parts of npm packages that are never loaded: musl builds, build scripts and manuals. */
+const UNUSED = [/\/@koromix\/.*\/musl_\w+$/, /\/koffi\/(doc|cnoke\.cjs|.*\/trampolines\.cjs)$/];
 
 /** The link is resolved here, so that the command line shows which installation is in use. */
 const REDIRECT = `if installation=$(command -p readlink -e ${CURRENT_INSTALLATION}); then
