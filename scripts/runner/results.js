@@ -4,6 +4,7 @@
  * The counts are assertions; a skipped subtest counts once. A file that neither runs nor skips a
  * test fails. Skips and failures come last, because often only the tail of a long log is kept.
  */
+import { inspect } from 'node:util';
 import { Parser } from 'tap-parser';
 import { exitWithUsageError, readIfExists } from './checkout.js';
 
@@ -13,6 +14,8 @@ const DETAIL_LINES = 30;
 /** Maximum file names in the line of one skip reason. */
 const SKIP_FILES_MAX = 5;
 const LEAKS_MAX = 5;
+/** Prints a value of the diagnostics at any depth, on one line. */
+const INSPECT_OPTIONS = { depth: Infinity, breakLength: Infinity, compact: true };
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
 const expectedSkips = (readIfExists(EXPECTED_SKIPS) ?? '').split('\n').flatMap((line, i) => {
@@ -97,7 +100,8 @@ function detail(diag) {
   const lines = Object.entries(diag ?? {})
     .filter(([key]) => key !== 'source' && key !== 'args')
     .flatMap(([key, value]) => {
-      const text = typeof value === 'string' ? value : JSON.stringify(value);
+      // JSON cannot represent a BigInt, a cycle, a symbol or a function.
+      const text = typeof value === 'string' ? value : inspect(value, INSPECT_OPTIONS);
       return text.includes('\n') ? [`${key}:`, ...text.trimEnd().split('\n')] : [`${key}: ${text}`];
     });
   return lines.slice(0, DETAIL_LINES).map((line) => `    ${line}`);

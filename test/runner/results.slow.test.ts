@@ -17,6 +17,9 @@ const TESTS = {
   'bad/crashes': "t.pass('one'); process.kill(process.pid, 'SIGKILL');",
   'bad/registers_nothing': '',
   'teardown/throws': "t.pass(); t.teardown(async () => { throw new Error('the cause'); });",
+  'diagnostics/values': `const cycle = {}; cycle.self = cycle;
+    t.fail('odd', { big: 1n, nested: { list: [2n] }, cycle, symbol: Symbol('s'), call() {},
+      map: new Map([['k', 3]]) });`,
   'handles/closes': "await (await fs.promises.open('/dev/null')).close(); t.pass();",
   // An earlier garbage collection would add Node's own error.
   'handles/leaks': `import { open } from 'fs/promises'; t.pass();
@@ -75,6 +78,18 @@ t.test('failures, crashes and files without tests', async (t) => {
 t.test('the summary shows an error outside the assertions', async (t) => {
   t.equal(checkout.quick('teardown/').status, 1);
   t.match(checkout.output, /^failed: teardown.throws: exited.*(\n {4}.*)*Error: the cause$/m);
+});
+
+t.test('the summary shows diagnostics that JSON cannot represent', async (t) => {
+  const { status, lines } = checkout.quick('diagnostics/');
+  t.equal(status, 1);
+  t.strictSame(lines, ['failed: diagnostics/values: odd', '0 passed, 1 failed, 0 skipped']);
+
+  const summary = checkout.output.slice(checkout.output.indexOf('failed: diagnostics/'));
+  for (const text of ['big: 1n', 'nested: { list: [ 2n ] }', '[Circular', 'symbol: Symbol(s)',
+    '[Function: call]', "map: Map(1) { 'k' => 3 }"]) {
+    t.match(summary, text, text);
+  }
 });
 
 t.test('--strict-skips accepts only the listed skips', async (t) => {
