@@ -33,9 +33,11 @@ const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merg
   'env/os/directory_child_main.js', 'archiver/recovery/offline/encode_main.js'];
 /** Loaded on first use, so that they do not slow the start of other commands. */
 const LAZY = ['env/archive_libs.js'];
-/** Started for every mount, or repeatedly from scripts; see scripts/precompile.js. */
-const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
-  'cli/scoutfs-tape.js', 'cli/daemon_main.js', 'server/quorum/worker.js',
+/**
+ * Started for every mount, or repeatedly from scripts. These are precompiled (precompile.js), and
+ * so is every program of `bin`, because a precompiled program checks the version of Node first.
+ */
+const OFTEN = ['cli/daemon_main.js', 'server/quorum/worker.js',
   'cli/scoutfs_archive.js', 'cli/scoutfs_frequent.js', 'admin/doctor/state_probe_main.js'];
 /** Smaller programs that run instead of `scoutfs`, with the commands that select them. */
 const SUBSETS = {
@@ -49,9 +51,8 @@ const external = Object.keys(dependencies);
 const programs = [...new Set(Object.values(bin))].map((path) => join(HOST, 'cli', basename(path)));
 const library = join(HOST, 'index.js');
 
-const entries = [...programs,
-  ...[...BACKGROUND, ...LAZY].map((path) => join(HOST, path)), library];
-const often = OFTEN.map((path) => join(HOST, path));
+const entries = [...[...BACKGROUND, ...LAZY].map((path) => join(HOST, path)), library];
+const often = [...programs, ...OFTEN.map((path) => join(HOST, path))];
 const quick = await precompile(often, join(OUT, 'lib'), external, SUBSETS);
 const { metafile, outputFiles } = await build({
   entryPoints: entries.filter((path) => !often.includes(path)),

@@ -3,6 +3,7 @@
  *
  *   NAME.js                 the entry point: passes the program's name to start.cjs
  *   start.cjs               runs a program from source and compiled code
+ *   old_node.cjs            runs instead of the program if Node is too old
  *   NAME-HASH.cjs           the program, as CommonJS, because V8 accepts no code cache for ES
  *   modules
  *   NAME-HASH.NODE.code     its code cache, for the exact Node version of the build
@@ -33,13 +34,6 @@ const { readFileSync } = require('node:fs');
 const { createRequire } = require('node:module');
 const { Script } = require('node:vm');
 
-// An older Node would report only a syntax error.
-if (parseInt(process.versions.node, 10) < ${NODE_MIN}) {
-  console.error(\`scoutfs: \${process.execPath} is Node \${process.versions.node}; \`
-    + 'install Node ${NODE_MIN} or later, and run scoutfs with it');
-  process.exit(1);
-}
-
 function compiled(path) {
   try {
     return readFileSync(\`\${path}.\${process.version}-\${process.arch}.code\`);
@@ -65,6 +59,12 @@ function withoutHeapFlag(work) {
 
 /** @returns a promise that resolves when the program finishes */
 module.exports = (name) => {
+  // An older Node would report only a syntax error.
+  if (parseInt(process.versions.node, 10) < ${NODE_MIN}) {
+    const program = name.slice(0, name.lastIndexOf('-'));
+    process.exit(require('./old_node.cjs')(program, ${NODE_MIN}));
+  }
+
   const path = \`\${__dirname}/\${name}\`;
   const filename = \`\${path}.cjs\`;
   const source = ${JSON.stringify(HEAD)} +
@@ -134,7 +134,10 @@ export async function precompile(entries, outdir, external, subsets = {}) {
         ? { contents: withoutTopLevelAwait(path) } : undefined);
     } }],
   });
-  const files = new Map([[join(outdir, 'start.cjs'), Buffer.from(START)]]);
+  const files = new Map([
+    [join(outdir, 'old_node.cjs'), readFileSync(join(import.meta.dirname, 'old_node.cjs'))],
+    [join(outdir, 'start.cjs'), Buffer.from(START)],
+  ]);
   const programs = new Map();
   for (const { path, text } of outputFiles) {
     const isCommand = text.startsWith('#!');

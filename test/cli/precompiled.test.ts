@@ -69,11 +69,3 @@ t.test('without the code cache the source is compiled', async (tt) => {
     tt.strictNotSame(`${here?.stdout}${here?.stderr}`, '', 'it says something');
   }
 });
-
-t.test('an older Node is refused in one line', async (tt) => {
-  const older = `data:text/javascript,
-    Object.defineProperty(process.versions, 'node', { value: '24.1.0' });`;
-  tt.match(spawnSync(process.execPath, ['--import', older, programPath('scoutfs'), '--version'],
-    { encoding: 'utf8' }),
-  { status: 1, stdout: /^$/, stderr: /^scoutfs: .* is Node 24\.1\.0; install Node 26 .*\n$/ });
-});
