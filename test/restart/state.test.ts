@@ -35,7 +35,10 @@ t.test('the state of release 0.7.0 is restored whole', async (t) => {
     session: { ...session.save(), channel },
     control: { ...control.save(), fuse: state.control.fuse },
   });
-  t.strictSame(JSON.parse(saved), JSON.parse(TEXT));
+  // These two keys only made the predecessors of 0.7.0 refuse the state.
+  const whole: unknown = JSON.parse(TEXT, (key, value: unknown) =>
+    (['nfs_write_handles', 'nfsWriters'].includes(key) ? undefined : value));
+  t.strictSame(JSON.parse(saved), whole);
 });
 
 t.test('a successor reads no request before it serves', (t) => {
