@@ -12,6 +12,7 @@ import { escapePath, pathText } from '../../env/os/path_bytes.js';
 import { inBatches } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { isSafeName } from '../catalogue/line.js';
 import { hasData, recordsOf } from '../catalogue/records.js';
 import type { Rows } from '../spill/rows.js';
 import { containerTimeMs } from '../state/ledger.js';
@@ -136,7 +137,8 @@ Promise<{ name: Buffer; mtimeMs: number } | null> {
   const database = databaseOf(name);
   const partners = database === undefined ? journalsOf(name) : [database];
 
-  for (const partner of partners.map((each) => Buffer.from(each, 'latin1'))) {
+  // A suffix can make a name too long, and the database of `..wal` would be `.`.
+  for (const partner of partners.map((each) => Buffer.from(each, 'latin1')).filter(isSafeName)) {
     await using entry = await unless(directory.openEntry(partner), 'ENOENT', 'ENAMETOOLONG');
     const stat = await entry?.inode();
     if (stat === undefined || typeOf({ mode: Number(stat.mode) }) !== 'file') continue;
