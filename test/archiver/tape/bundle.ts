@@ -8,17 +8,25 @@ import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import { repoDir } from '../../lib/shared.js';
 import type { TapeRig } from './rig.js';
 
+const LIB_DIR = 'dist/program/lib';
+
 interface Precompiler {
   precompile: (entries: string[], outdir: string, external: string[]) => Promise<{ files: Map<string, Buffer> }>;
 }
 
 export async function bundleProgram({ program }: TapeRig): Promise<void> {
-  const [main, dir] = [fileURLToPath(new URL('fake_main.js', import.meta.url)), dirname(program)];
+  const main = fileURLToPath(new URL('fake_main.js', import.meta.url));
+  // The program finds package.json by the layout of the package.
+  const root = dirname(program);
+  const dir = join(root, LIB_DIR);
+  fs.mkdirSync(dir, { recursive: true });
+
   const { precompile } = await import(join(repoDir, 'scripts/precompile.js')) as Precompiler;
   const { files } = await precompile([relative('.', main)], dir, ['koffi']);
   for (const [path, bytes] of files) fs.writeFileSync(path.replace(/\.js$/, '.mjs'), bytes);
-  fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
-  fs.symlinkSync(join(repoDir, 'dist/program/lib/archive_libs.js'), join(dir, 'archive_libs.js'));
+  for (const path of ['package.json', 'node_modules', `${LIB_DIR}/archive_libs.js`]) {
+    fs.symlinkSync(join(repoDir, path), join(root, path));
+  }
   fs.writeFileSync(program, fs.readFileSync(program, 'utf8').replace(main, join(dir, 'fake_main.mjs')));
 }
 
