@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import { fixturesDir } from '../../lib/shared.js';
+import { loadCartridges } from './cartridge_files.js';
 import { TapeRig } from './rig.js';
 import { KIB, MARKER, fails, keys, newDir, ok, place, put, reads, rescan, statusOf } from './store_steps.js';
 
@@ -20,14 +21,7 @@ function unpack(): TapeRig {
   const rig = new TapeRig(dir, { capacityBytes: 1024 * KIB, inProcess: true });
   execFileSync('tar', ['-xzf', join(FIXTURE, 'pool.tar.gz'), '-C', dir]);
   fs.writeFileSync(rig.configPath, fs.readFileSync(rig.configPath, 'utf8').replaceAll('$DIR', dir));
-  for (const name of rig.names) {
-    const medium = rig.medium(name);
-    for (let rest = fs.readFileSync(join(dir, 'cartridges', name)); rest.length > 0;) {
-      const end = 4 + rest.readUInt32LE();
-      medium.write(medium.length, rest.subarray(4, end));
-      rest = rest.subarray(end);
-    }
-  }
+  loadCartridges(join(dir, 'cartridges'), rig.libraryDir);
   return rig;
 }
 
