@@ -13,10 +13,10 @@ import { repoDir } from './shared.js';
 
 const TIMEOUT_MS = 900_000;
 
-const moduleAt = (path: string): string =>
+export const moduleAt = (path: string): string =>
   `(await import("${new URL(path, import.meta.url).href}"))`;
 
-const PRELUDE = String.raw`
+export const PRELUDE = String.raw`
 DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
 OLD="--meta /dev/meta --data /dev/data" NEW="--meta /dev/newmeta --data /dev/newdata"
 TARGETS="--target /backup/near"
