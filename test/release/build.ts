@@ -14,10 +14,6 @@ import { repoDir } from '../lib/shared.js';
 
 /** The last commit of release 0.7.0, the oldest release that a rolling upgrade starts from. */
 export const OLDEST_RELEASE = '767b9f73';
-/** The last commit of release 0.5.0, the first release that restarts in place. */
-export const RELEASE_0_5_0 = '1daa6a82';
-/** The last commit of release 0.6.0. */
-export const RELEASE_0_6_0 = '989ef19e';
 
 /** For tap's `skip`: false when the history has the commit, which a shallow clone may not. */
 export function skipWithoutCommit(commit: string): false | string {
