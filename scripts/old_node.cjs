@@ -1,14 +1,14 @@
 /**
  * What a program does under a Node that is too old for it. precompile.js copies this file next to
- * the programs. It must run on Node 16, so it uses none of our other modules.
+ * the programs. It must run on Node 12, which Ubuntu 22.04 has, so it uses none of our modules.
  *
  * Every program refuses in one line, except that the helper of umount(8) passes other file systems
  * on to `umount -i`: as umount.fuse, it is run for all FUSE mounts. It does not pass on a scoutfs
  * volume, because umount(8) would then report success before the final commit.
  */
 'use strict';
-const { spawnSync } = require('node:child_process');
-const { readFileSync, realpathSync } = require('node:fs');
+const { spawnSync } = require('child_process');
+const { readFileSync, realpathSync } = require('fs');
 
 const MOUNT_HELPER = 'mount.scoutfs';
 const UMOUNT_HELPER = 'umount.fuse.scoutfs';
@@ -30,13 +30,13 @@ function isVolume(dir) {
     .replace(/[ \t\n\\]/g, (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, '0')}`);
   const mounts = readFileSync('/proc/self/mountinfo', 'utf8').split('\n')
     .filter((line) => line.split(' ')[4] === escaped);
-  return / - fuse(blk)?\.scoutfs /.test(mounts.pop() ?? '');
+  return / - fuse(blk)?\.scoutfs /.test(mounts.pop() || '');
 }
 
 function passToUmount(args) {
   const { status, error } = spawnSync('umount', ['-i', ...args], { stdio: 'inherit' });
   if (error !== undefined) console.error(`${UMOUNT_HELPER}: cannot run umount: ${error.code}`);
-  return status ?? HELPER_FAILURE;
+  return status === null ? HELPER_FAILURE : status;
 }
 
 /** @returns the exit status */

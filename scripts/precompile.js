@@ -24,15 +24,18 @@ import { CACHE_SUFFIX, HEAD, TAIL, compile } from './code_cache.js';
 import { NODE_MIN } from './node_min.js';
 
 const HASH_DIGITS = 8;
+/** Node's exit status for an unsettled top-level await. */
+const UNFINISHED_STATUS = 13;
 /** esbuild copies the exports of a built-in module for every importer. */
 const IMPORT_FS = '__toESM(require("node:fs"), 1)';
 const SHARED_FS = `(sharedFs ??= ${IMPORT_FS})`;
 
+/** Node 12 must reach the refusal, and knows neither `??` nor `require('node:fs')`. */
 const START = `/** Runs a program of this directory; see scripts/precompile.js of the source. */
 'use strict';
-const { readFileSync } = require('node:fs');
-const { createRequire } = require('node:module');
-const { Script } = require('node:vm');
+const { readFileSync } = require('fs');
+const { createRequire } = require('module');
+const { Script } = require('vm');
 
 function compiled(path) {
   try {
@@ -74,15 +77,27 @@ module.exports = (name) => {
     .runInThisContext()(program.exports, createRequire(filename), program, filename, __dirname);
   return program.exports.ended;
 };
+
+/** As a top-level await, which Node 12 cannot parse: a program that never finishes has failed. */
+module.exports.command = async (name) => {
+  const fail = () => {
+    console.error('scoutfs: internal error: the program has not finished');
+    process.exitCode = ${UNFINISHED_STATUS};
+  };
+  process.once('beforeExit', fail);
+  await module.exports(name);
+  process.off('beforeExit', fail);
+};
 `;
 
 /** @param choices pairs of a first argument and the subset that it selects */
 function launcher(name, isCommand, choices) {
   const chosen = choices.length === 0 ? ''
-    : `new Map(${JSON.stringify(choices)}).get(process.argv[2]) ?? `;
-  return `${isCommand ? '#!/usr/bin/env node\n' : ''}import { createRequire } from 'node:module';
-await createRequire(import.meta.url)('./start.cjs')(${chosen}'${name}');
-`;
+    : `new Map(${JSON.stringify(choices)}).get(process.argv[2]) || `;
+  const header = "import { createRequire } from 'module';";
+  const start = "createRequire(import.meta.url)('./start.cjs')";
+  return isCommand ? `#!/usr/bin/env node\n${header}\n${start}.command(${chosen}'${name}');\n`
+    : `${header}\nawait ${start}(${chosen}'${name}');\n`;
 }
 
 /** start.cjs reads the source as Latin-1, and esbuild does not escape regular expressions. */

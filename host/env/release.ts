@@ -2,7 +2,7 @@
  * Which release this program is, and which earlier programs it works with. Stored data is not
  * subject to that limit: that of every release stays readable.
  *
- * Invariant: no code exists only for programs before `OLDEST_RELEASE`, apart from their refusal.
+ * Invariant: code for programs before `OLDEST_RELEASE` only detects, names or refuses them.
  */
 import { readFileSync } from 'node:fs';
 import { packageUrl } from './paths.js';

@@ -192,7 +192,7 @@ void t.test('a change of policy is refused beside an unsupported agent', async (
   await t.resolves(s.setPolicy(POLICY), 'the agent has stopped');
 });
 
-void t.test("an unsupported 'run --once' counts for a week, or until the next", async (t) => {
+void t.test("an unsupported 'run --once' counts for a week, or until an upgrade", async (t) => {
   const s = await archived(POLICY);
   const oldOnce = (): Promise<boolean> => s.with((ctx) =>
     ctx.state.file.setXattr(STATE.once.xattr, encodeJson({ host: 'h3', at: ctx.now() })));
@@ -204,6 +204,13 @@ void t.test("an unsupported 'run --once' counts for a week, or until the next", 
   await t.resolves(s.setPolicy(POLICY));
 
   await oldOnce();
+  await t.resolves(s.setPolicy(POLICY, true));
+  await s.with((ctx) => ctx.state.agentsFile.setXattr('scoutfs.hide.arc.agent.new',
+    encodeJson({ id: 'new', host: 'h3', at: ctx.now(), version: 7 })));
+  await t.resolves(s.setPolicy(POLICY), 'its host has a current agent');
+  await s.clock.advance(2 * MINUTE_MS);
+  await t.rejects(s.setPolicy(POLICY), /--confirm/);
+
   await s.once();
   await t.resolves(s.setPolicy(POLICY));
   t.equal((await s.with((ctx) => ctx.state.get(STATE.once)))?.release, RELEASE);

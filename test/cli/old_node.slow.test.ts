@@ -76,9 +76,17 @@ t.test('other FUSE file systems can still be unmounted', async (t) => {
   }
 });
 
-t.test('Node 16 can parse the files that are loaded before the refusal', async (t) => {
+t.test('Node 12 can parse the files that are loaded before the refusal', async (t) => {
   for (const name of loadedFiles) {
     const source = fs.readFileSync(join(dir, name), 'utf8');
-    t.equal(transformSync(source, { target: 'node16' }).code, transformSync(source).code, name);
+    t.equal(transformSync(source, { target: 'node12.22' }).code, transformSync(source).code, name);
+    t.notMatch(source, /^const .* = require\('node:/m, 'its require() knows no such prefix');
   }
+});
+
+t.test('a command that never finishes does not exit with 0', async (t) => {
+  fs.writeFileSync(join(dir, 'stuck.cjs'), 'exports.ended = new Promise(() => {});');
+  const code = `require(${JSON.stringify(join(dir, 'start.cjs'))}).command('stuck')`;
+  t.match(spawnSync(process.execPath, ['-e', code], { encoding: 'utf8' }),
+    { status: 13, stderr: 'has not finished' });
 });

@@ -273,6 +273,16 @@ t.test('an alert that 0.7.0 has stored under another key neither ends nor repeat
   t.match(await timer.run(down()), 'No longer found');
 });
 
+t.test('an alert that 0.5.0 has stored without an id is not reported as ended', async (t) => {
+  const timer = new Timer();
+  await timer.run(down('t-1'));
+
+  timer.reboot();
+  const path = join(timer.root, 'var/state');
+  fs.writeFileSync(path, fs.readFileSync(path, 'utf8').replaceAll('"id":', '"other":'));
+  t.notMatch(await timer.run(down('t-1')), 'No longer found');
+});
+
 t.test('different faults of one check and subject are different alerts', async (t) => {
   const overdue = (name: 'copy' | 'heal'): Host =>
     ({ report: { tasks: [{ name, successAgeSec: null, overdue: true }] } });

@@ -32,8 +32,9 @@ t.test('a daemon of 0.6.0 needs an unmount, or a step through 0.7.0', HOW, async
   await withProgram(RELEASE_0_6_0, () => node.mount());
   fs.writeFileSync(node.p('file'), 'text');
   t.has(await node.scoutfs('restart', node.mnt), { status: 1,
-    err: `scoutfs: restart: ${node.mnt}: not restarted: the daemon ${TOO_OLD}; unmount the volume `
-      + 'and mount it again, or restart it with 0.7.0 first\n' });
+    err: `scoutfs: restart: ${node.mnt}: not restarted: the daemon ${TOO_OLD}; stop the agents and `
+      + 'unmount the volume on all hosts, upgrade them, and mount it again; from 0.5.0 or later, '
+      + 'you can instead restart all mounts with 0.7.0 first\n' });
 
   await node.umount();
   await node.mount();
@@ -83,7 +84,7 @@ t.test('an agent of 0.4.0 prevents a change of policy, and a pin', HOW, async (t
   }
 
   t.match(rig.archive('policy', rig.policy),
-    { status: 1, err: `${TOO_OLD}: upgrade that host, and run 'scoutfs archive run --once` });
+    { status: 1, err: `${TOO_OLD}: upgrade that host, and run its agent or` });
   t.notMatch(storedPolicy(), 'keep: 3d');
 
   rig.umount();

@@ -14,11 +14,10 @@ t.test('the supported releases', async (t) => {
 });
 
 t.test('a restart state names its release', async (t) => {
-  const dir = join(fixturesDir, 'restart');
-  const state = decodeState(fs.readFileSync(join(dir, fs.readdirSync(dir)[0] ?? ''), 'utf8'));
+  const state = decodeState(fs.readFileSync(join(fixturesDir, 'restart/state-0.7.0.json'), 'utf8'));
   const textOf = (release: string): string =>
     encodeState({ ...state, process: { ...state.process, release } });
 
   t.equal(decodeState(textOf(RELEASE)).process.release, RELEASE);
-  t.throws(() => decodeState(textOf('0.6.0')), /older than release 0.7.0; unmount/);
+  t.throws(() => decodeState(textOf('0.6.0')), /older than release 0.7.0; .*unmount/);
 });

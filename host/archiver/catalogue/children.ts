@@ -17,8 +17,6 @@
  * page. An addition changes pages in place, if it gets the lock. Every other change writes a new
  * generation and then the head. No agent waits for a lock: a new generation replaces a locked one.
  *
- * Earlier releases read such a set as one without a tail, and only ever write new generations.
- *
  * Invariants
  *   - a child is added before the part with its line is written, and removed only after the part
  *     with its deletion or its new name is confirmed

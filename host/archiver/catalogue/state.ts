@@ -9,7 +9,7 @@
  *   - the state changes by compare-and-swap: the next revision is created with XATTR_CREATE, and
  *     the highest revision counts. A stalled agent therefore cannot move it back.
  *   - a part's entry is durable before its upload starts
- *   - earlier releases drop `sinceInit`, `tally`, `deferred` and `quota`; the rest stays valid
+ *   - the state of an earlier release can lack `sinceInit`, `tally`, `deferred` and `quota`
  */
 import type { Fields } from '../../observe/archive/stored.js';
 import { countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of }

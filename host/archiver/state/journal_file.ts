@@ -2,7 +2,7 @@
  * The files whose xattrs describe the changes that are not recoverable yet: `journal` has copies
  * that no part has (`catalogue/journal.ts`), and `changes` files without a copy
  * (`first_changes.ts`). They are separate so that a backlog in one does not slow the listing of the
- * other. The first writer creates each. Earlier releases ignore them.
+ * other. The first writer creates each.
  */
 import { errnoError } from '../../observe/errors.js';
 import { STATE_DIR } from '../volume/state_paths.js';

@@ -19,6 +19,7 @@ export const CONTROL_TIMEOUT_MS = 2000;
  */
 const READ = 'cd "$1" || exit 1; shift; for f in $*; do [ -f "$f" ] || continue; ' +
   'printf "%s\\0" "$f"; cat "$f" 2>/dev/null; printf "\\0%s\\0" $?; done';
+const EXISTS = '[ ! -e "$1" ] || echo yes';
 const WRITE = 'printf %s "$2" > "$1"';
 
 /**
@@ -37,6 +38,12 @@ export async function readControl(dir: string, patterns: readonly string[],
     if (status === '0') files.set(name, text);
   }
   return files;
+}
+
+/** Does not read the file, which can fail. @returns null when the tree did not respond in time */
+export async function hasControlFile(path: string, timeoutMs: number): Promise<boolean | null> {
+  const out = await runBounded(EXISTS, [path], timeoutMs);
+  return out === null ? null : out.length > 0;
 }
 
 /** Writes a text to a control file. @returns whether it was accepted in time */

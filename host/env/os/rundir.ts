@@ -137,7 +137,7 @@ function originOf(recordDir: string): string {
 /** Whether a record may come from another host. A run directory on a disk is cloned with it. */
 export function isCopiedRecord(m: MountInfo): boolean {
   const origin = readSafe(join(m.dir, 'origin'));
-  // The daemons of earlier releases record none.
+  // A daemon before 0.5.0 has left none.
   return origin !== '' && origin !== originOf(m.dir);
 }
 
