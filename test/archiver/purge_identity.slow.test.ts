@@ -9,7 +9,6 @@ import { catalogueNow } from '../../host/archiver/copy/catalogue_now.js';
 import { copyNow } from '../../host/archiver/copy/copy_now.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { errnoError } from '../../host/observe/errors.js';
-import { makeLog } from '../../host/observe/log.js';
 import {
   SECRET, assertErased, fill, holders, purged, recoveryOf, runAfter, staged,
 } from './purge_scene.js';
@@ -19,14 +18,10 @@ import { SimCluster } from './sim_cluster.js';
 import { simRoot, simRootOf } from './sim_tree.js';
 import type { SimVolume } from './sim_volume.js';
 
-/** The warnings of a purge, which must succeed. */
+/** The warnings of a purge, which must erase all known versions. */
 async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
-  const warnings: string[] = [];
-  const effects = s.effects.bind(s);
-  const log = makeLog('warn', (_, text) => { warnings.push(text); });
-  s.effects = (volume) => ({ ...effects(volume), log });
-  t.ok((await purged(s, path)).isComplete);
-  s.effects = effects;
+  const { isComplete, warnings } = await purged(s, path);
+  t.ok(isComplete);
   return warnings;
 }
 

@@ -50,8 +50,10 @@ export interface PurgeOptions {
 }
 
 export interface Purged {
-  /** No target has the data; in a plan, none would. */
+  /** No target has the data that is known to be the path's; in a plan, none would. */
   isComplete: boolean;
+  /** Why other data may be the path's too. */
+  warnings: string[];
   /** The earliest expiry of the parts with the path's names; null if no part has them. */
   namesUntilMs: number | 'forever' | null;
 }
@@ -254,11 +256,13 @@ export async function purge(ctx: Context, source: Source, o: PurgeOptions): Prom
       + "has this path; check it with 'scoutfs archive ls --deleted', unless it is purged already");
   }
 
-  for (const message of history.warnings.messages(escapePath(source.shown))) ctx.log.warn(message);
+  const warnings = [...history.warnings.messages(escapePath(source.shown))];
+  for (const message of warnings) ctx.log.warn(message);
 
   const { keepMs } = await keepInForce(ctx);
   const { base, baseMs } = await ctx.catalogue.state();
   const sinceMs = (base ?? 0) > (lastPart ?? 0) ? baseMs : ctx.now();
   const untilMs = keepMs === null ? 'forever' : sinceMs + keepMs;
-  return { isComplete: purger.isComplete, namesUntilMs: lastPart === null ? null : untilMs };
+  return { isComplete: purger.isComplete, warnings,
+    namesUntilMs: lastPart === null ? null : untilMs };
 }

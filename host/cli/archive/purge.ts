@@ -3,6 +3,7 @@
  * or prints the plan for that. The work is done in `archiver/commands/purge.ts`.
  *
  * Invariant: the exit status is 0 only if no target has the data, with or without `--confirm`.
+ * It is 4 if only files that the warnings name may still have it.
  */
 import { purge, utcText } from '../../archiver.js';
 import type { PurgeLine, Purged } from '../../archiver.js';
@@ -18,6 +19,19 @@ import { LITERAL_OPTION, resolverFor, volumePathOf } from './sources.js';
 const JSON_LINES_MAX = 10_000;
 const UNSEEN_COPIES = "A target's storage may keep copies that purge cannot see, such as snapshots "
   + "or Google Cloud Storage's soft-deleted objects.";
+const FAILURE_TEXTS = {
+  plan: 'nothing was erased; add --confirm to carry out this plan, which cannot be undone',
+  remains: "data remains; resolve the 'keep' and 'remain' lines, and run the command again",
+  uncertain: 'no target has its known versions, but data may remain under other names; follow '
+    + 'the warnings above',
+};
+const STATUSES = { erased: 0, plan: 1, remains: 1, uncertain: 4 };
+
+function outcomeOf({ isComplete, warnings }: Purged, isPlan: boolean): keyof typeof STATUSES {
+  if (isPlan) return 'plan';
+  if (!isComplete) return 'remains';
+  return warnings.length > 0 ? 'uncertain' : 'erased';
+}
 
 function textOf(line: PurgeLine): string {
   const action = line.action.padEnd(6);
@@ -65,23 +79,21 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       if (line.action !== 'keep' && line.action !== 'remain') objects++;
     } });
 
-    const isPlan = !confirm && objects > 0;
-    const erased = result.isComplete && !isPlan;
+    const outcome = outcomeOf(result, !confirm && objects > 0);
+    const erased = outcome === 'erased';
     io.out(namesText(result));
     if (erased) {
       io.out(`No target has the data of ${escapePath(path)}.`);
       io.out(UNSEEN_COPIES);
     } else {
-      io.err(`scoutfs: archive purge: ${escapePath(path)}: ${isPlan
-        ? 'nothing was erased; add --confirm to carry out this plan, which cannot be undone'
-        : "data remains; resolve the 'keep' and 'remain' lines, and run the command again"}`);
+      io.err(`scoutfs: archive purge: ${escapePath(path)}: ${FAILURE_TEXTS[outcome]}`);
     }
 
-    const { namesUntilMs } = result;
+    const { namesUntilMs, warnings } = result;
     io.result({ path: source.names.map(decodePath).join('/'), confirmed: confirm, erased, lines,
-      lines_omitted: omitted, names_in_catalogue: namesUntilMs !== null,
+      lines_omitted: omitted, warnings, names_in_catalogue: namesUntilMs !== null,
       names_until_ms: namesUntilMs === 'forever' ? null : namesUntilMs });
-    return erased ? 0 : 1;
+    return STATUSES[outcome];
   }, { path: await volumePathOf(args, path), logDeletion: deletionLog(io) });
 }
 

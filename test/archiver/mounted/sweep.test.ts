@@ -52,4 +52,12 @@ void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
   t.strictSame(rig.containersWith('near', 'a personal record'), []);
   t.equal(rig.containersWith('near', '19999\n20000').length, 1);
   t.match(rig.must('archive', 'purge', rig.file('leaver')), /No target has.*\n.*soft-deleted/);
+
+  rig.sh('mkdir person; echo a collected letter >letter; echo index >person/index');
+  rig.mustArchive('copy', rig.file('letter'), rig.file('person'));
+  rig.sh('mv letter person; rm -r person');
+  const uncertain = rig.archive('purge', '--confirm', rig.file('person'));
+  t.equal(rig.containersWith('near', 'a collected letter').length, 1, 'no part has the move');
+  t.match(uncertain, { status: 4, json: { erased: false, warnings: [/\(letter\)/] } });
+  t.notMatch(uncertain.out + uncertain.err, 'No target has the data');
 });

@@ -300,10 +300,11 @@ export const KINDS: readonly Kind[] = [
   {
     name: 'purged-files',
     create: 'put secret',
-    // On tape, the data remains, and the command therefore exits with 1.
+    // On tape, the data remains, and the command therefore exits with 1. Otherwise it exits with 4
+    // if the deletions of other kinds are in the same catalogue part.
     change: `rm secret
-      want=0; [ ! -d /scratch/tape ] || want=1
-      exits $want scoutfs archive purge --confirm secret`,
+      want='[04]'; [ ! -d /scratch/tape ] || want=1
+      status=0; scoutfs archive purge --confirm secret || status=$?; [[ $status == $want ]]`,
     works: 'exits 1 scoutfs archive restore --at $EARLIER secret; [ ! -e secret ]',
   },
   {

@@ -141,6 +141,8 @@ export class PurgeHistory implements AsyncDisposable {
   readonly warnings = new PurgeWarnings();
   /** The index of the part that has recorded that. */
   private gonePart: number | null = null;
+  /** The indexes of the parts before which a file can have passed through the path unrecorded. */
+  private readonly changedParts = new Set<number>();
   /** Spans the times at which a purged file existed, but its inode number is unknown. */
   private readonly unknownInode = { firstMs: Infinity, endMs: 0 };
   /** When the purged files had their inode numbers and earlier names. */
@@ -168,6 +170,7 @@ export class PurgeHistory implements AsyncDisposable {
     this.latestPartMs = history.parts.reduce((max, { timeMs }) => Math.max(max, timeMs), 0);
     const root = await history.lookup([]);
     if (root !== null) await this.walk(history, root, '', { file, directory });
+    if (this.gonePart === history.parts.length) this.warnings.addUnrecordedDeletion();
 
     for await (const [sightings, crtime] of byCrtime<Sighting>(directory)) {
       const { files } = identify(sightings, this.volumeSinceMs);
@@ -244,6 +247,7 @@ export class PurgeHistory implements AsyncDisposable {
         if (path === STATE_DIR && !this.volumeSinceMs.has(branch)) {
           this.volumeSinceMs.set(branch, msOf(inode.crtime));
         }
+        if (this.includes(path)) this.noteChanges(span);
         if (ledgerId !== null) await this.addLedger(ledgerId, inode);
         if (ledgerId !== null || (type !== 'file' && type !== 'directory')) continue;
 
@@ -271,6 +275,12 @@ export class PurgeHistory implements AsyncDisposable {
       this.lastPart = Math.max(this.lastPart ?? 0, history.parts[to - 1]?.number ?? 0);
       this.goneMs = Math.max(this.goneMs, this.endMs(history, to));
     }
+  }
+
+  private noteChanges({ from, to, ending, directory, isNew, change, changedIn }: Span): void {
+    if (isNew && directory !== 0) this.changedParts.add(from);
+    if (change === 'modified') this.changedParts.add(changedIn);
+    if (ending !== 'kept') this.changedParts.add(to);
   }
 
   private endMs(history: History, to: number): number {
@@ -332,8 +342,12 @@ export class PurgeHistory implements AsyncDisposable {
       if (verdict.fate === 'purged') await this.addAliases(history, file, crtimeNs);
 
       const hasVanished = verdict.fate === 'other' && !verdict.exists &&
-        endOf(file) === this.gonePart && file.some(({ segments }) => segments.length > 0);
-      if (hasVanished) this.warnings.addVanished(verdict.name);
+        file.some(({ segments }) => segments.length > 0);
+      if (!hasVanished) continue;
+
+      const end = endOf(file);
+      if (end === this.gonePart) this.warnings.addVanished(verdict.name, 'deletion');
+      else if (this.changedParts.has(end)) this.warnings.addVanished(verdict.name, 'change');
     }
   }
 
@@ -391,6 +405,13 @@ export class PurgeHistory implements AsyncDisposable {
     }
   }
 
+  /** A lost part ends a branch too, but unlike a rebuild it changes no inode number. */
+  private areOtherVolumes(branch: number, other: number): boolean {
+    const sinceMs = this.volumeSinceMs.get(branch);
+    const otherSinceMs = this.volumeSinceMs.get(other);
+    return sinceMs !== undefined && otherSinceMs !== undefined && sinceMs !== otherSinceMs;
+  }
+
   /** The end of a branch is no deletion, and the catalogue may not have a rename yet. */
   private async presentName({ branches }: History, file: readonly Sighting[], crtimeNs: bigint):
   Promise<string | null> {
@@ -398,7 +419,7 @@ export class PurgeHistory implements AsyncDisposable {
     for (const { ino, path, branch } of lastNamesOf(file).filter((each) => each.isOpenEnded)) {
       await using named = await volume.openPath(Buffer.from(path, 'latin1'));
       if (named?.posix.type === 'file' && (await named.stat()).crtimeNs === crtimeNs) return path;
-      if (branch !== branches.at(-1)) continue;
+      if (this.areOtherVolumes(branch, branches.at(-1) ?? 0)) continue;
 
       await using numbered = await volume.open(BigInt(ino));
       if (numbered?.posix.type !== 'file') continue;

@@ -1,7 +1,8 @@
 /**
  * Names the files that only the administrator can relate to a purged path.
  *
- * Invariant: there is one warning of each kind, with a few paths. None changes the exit status.
+ * Invariant: there is one warning of each kind, with a few paths. After any of them, data of the
+ * path may remain, so the purge does not count as a success.
  */
 import { decodePath, escapePath } from '../../../env/os/path_bytes.js';
 
@@ -12,18 +13,31 @@ function addExample(examples: Set<string>, path: string): void {
   if (!examples.has(shown)) examples.add(examples.size < PATHS_MAX ? shown : '...');
 }
 
+/** What has happened to the purged path in the catalogue interval in which a file disappeared. */
+type PathEvent = 'deletion' | 'change';
+
+const EVENT_TEXTS = { deletion: 'the same catalogue interval',
+  change: 'an earlier catalogue interval in which it changed' };
+
 const listOf = (examples: Set<string>): string => [...examples].join(', ');
 
 /** Paths have one character per byte. */
 export class PurgeWarnings {
-  private vanishedCount = 0;
-  private readonly vanished = new Set<string>();
+  private readonly vanished = {
+    deletion: { count: 0, examples: new Set<string>() },
+    change: { count: 0, examples: new Set<string>() },
+  };
+  private isDeletionRecorded = true;
   private readonly unidentified = new Set<string>();
   private readonly successors = new Set<string>();
 
-  addVanished(path: string): void {
-    this.vanishedCount++;
-    addExample(this.vanished, path);
+  addVanished(path: string, event: PathEvent): void {
+    this.vanished[event].count++;
+    addExample(this.vanished[event].examples, path);
+  }
+
+  addUnrecordedDeletion(): void {
+    this.isDeletionRecorded = false;
   }
 
   addUnidentified(path: string): void {
@@ -36,9 +50,15 @@ export class PurgeWarnings {
 
   /** @param shown the purged path */
   * messages(shown: string): Generator<string, void, undefined> {
-    if (this.vanishedCount > 0) {
-      yield `archived files outside ${shown} that disappeared in the same catalogue interval: `
-        + `${this.vanishedCount} (${listOf(this.vanished)}); purge those that were moved into it`;
+    if (!this.isDeletionRecorded) {
+      yield `the catalogue does not have the deletion of ${shown} yet, so files that were moved `
+        + 'into it are unknown; --confirm writes the catalogue first';
+    }
+    for (const event of ['deletion', 'change'] as const) {
+      const { count, examples } = this.vanished[event];
+      if (count === 0) continue;
+      yield `archived files outside ${shown} that disappeared in ${EVENT_TEXTS[event]}: `
+        + `${count} (${listOf(examples)}); purge those that were moved into it`;
     }
     if (this.unidentified.size > 0) {
       yield `versions that have left the catalogue remain, and may belong to ${shown} under an `
