@@ -82,9 +82,14 @@ export class SafetyRig extends ArchiveRig {
     return fs.readFileSync(this.file(name), 'utf8');
   }
 
-  /** What `status` reports. */
+  /** What `status` reports. It exits with 1 for some problems. */
   problems(...options: string[]): string[] {
-    return this.mustArchive('status', ...options)['problems'] as string[];
+    const { status, err, json } = this.archive('status', ...options);
+    const problems = json['problems'] as string[] | undefined;
+    if (problems === undefined || (status !== 0 && problems.length === 0)) {
+      throw new Error(`archive status: ${status}: ${err}`);
+    }
+    return problems;
   }
 
   /** The paths of a target's containers that contain the text. */

@@ -110,7 +110,7 @@ t.test('commands leave one process on a hung mount', { skip: skipBindfs }, async
     until grep -q fuse.hung /proc/mounts; do kill -0 $!; sleep 0.1; done
 
     for name in first second third; do
-      start $name archive status -p $DIR; ends $name 0; says 'target near: .*does not respond'
+      start $name archive status -p $DIR; ends $name 1; says 'target near: .*does not respond'
     done
     [ $(grep -lsa 'directory_child_mai[n]' /proc/[0-9]*/task/*/cmdline | cut -d/ -f3 | sort -u |
       wc -l) = 1 ]

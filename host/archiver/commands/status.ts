@@ -54,6 +54,7 @@ import { estimateBacklog, nextChangeMs } from './status_backlog.js';
 import { CatalogueLag } from './status_catalogue.js';
 import type { Degraded } from './status_containers.js';
 import { DegradedContainers, countLostLedgers } from './status_containers.js';
+import type { SampledCopy } from './status_objects.js';
 import { expiryProblems, missingObjects } from './status_objects.js';
 import type { Totals } from './status_totals.js';
 import { TotalsReader } from './status_totals.js';
@@ -210,7 +211,7 @@ export class StatusReader {
     // A user waits for a probe. The metrics can take longer, and must show every loss.
     const containersMax = options.probe === true && options.isThorough !== true
       ? ctx.tuning.statusContainers : Infinity;
-    const { noData, ...containers } = await this.containers(targets, containersMax,
+    const { noData: lostFiles, ...containers } = await this.containers(targets, containersMax,
       options.probe === true ? Math.max(FAILED_READ_MAX, examplesMax) : null);
     const catalogue = await ctx.catalogue.status();
     const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
@@ -224,7 +225,10 @@ export class StatusReader {
 
     const owner = options.probe === true ? await ctx.catalogue.ownership() : null;
     // Another owner may have deleted objects that this volume records.
-    if (owner?.owned === true) await this.addMissingObjects(targets);
+    const absent = owner?.owned === true ? await this.addMissingObjects(targets) : [];
+    const vanished = await filesWithoutData(ctx, absent.map(({ id }) => id), FAILED_READ_MAX,
+      absent.map(({ copy }) => copy));
+    const noData = [...new Set([...lostFiles, ...vanished])];
 
     return {
       id: ctx.archive.id, at: now, owner,
@@ -246,14 +250,17 @@ export class StatusReader {
     };
   }
 
-  private async addMissingObjects(targets: readonly TargetStatus[]): Promise<void> {
+  /** @returns the copies that the targets lack */
+  private async addMissingObjects(targets: readonly TargetStatus[]): Promise<SampledCopy[]> {
     const { ctx } = this;
     const up = targets.filter(({ reachable }) => reachable === true);
-    const found = await missingObjects(ctx, up.map(({ name }) => ctx.targets.get(name)));
+    const absent: SampledCopy[] = [];
+    const found = await missingObjects(ctx, up.map(({ name }) => ctx.targets.get(name)), absent);
     for (const { name, problems } of up) {
       problems.push(...found.filter(({ target }) => target === name),
         ...await expiryProblems(ctx, ctx.targets.get(name)));
     }
+    return absent;
   }
 
   private async files(committedSeq: bigint, now: number, options: StatusOptions):

@@ -24,7 +24,7 @@ import { ExpiryError, TargetError } from '../targets/target.js';
 /** The most ledgers that are read to find a copy on each target. */
 const LEDGERS_MAX = 256;
 
-interface SampledCopy {
+export interface SampledCopy {
   id: bigint;
   copy: Copy;
 }
@@ -106,7 +106,8 @@ async function ledgersByAge({ tuning, volume }: Context): Promise<LedgerEntry[]>
   return entries.sort((a, b) => Number(b.id - a.id));
 }
 
-async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetProblem[]> {
+async function checkCopy(ctx: Context, { id, copy }: SampledCopy, absent: SampledCopy[]):
+Promise<TargetProblem[]> {
   const target = ctx.targets.get(copy.target);
   try {
     const { size } = await target.io.stat(copy.key);
@@ -118,8 +119,9 @@ async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetPr
   }
 
   const recorded = liveCopies(await readLedger(ctx.volume, id));
-  return recorded.some((each) => isSameObject(each, copy))
-    ? [missing(ctx, target, `container ${copy.key}`)] : [];
+  if (!recorded.some((each) => isSameObject(each, copy))) return [];
+  absent.push({ id, copy });
+  return [missing(ctx, target, `container ${copy.key}`)];
 }
 
 /** For each of the targets, its copy in the first ledger that has one. */
@@ -145,16 +147,16 @@ Promise<Record<'newest' | 'oldest', SampledCopy[]>> {
   return { newest, oldest };
 }
 
-async function missingContainers(ctx: Context, targets: readonly PooledTarget[]):
-Promise<TargetProblem[]> {
+async function missingContainers(ctx: Context, targets: readonly PooledTarget[],
+  absent: SampledCopy[]): Promise<TargetProblem[]> {
   const names = targets.flatMap(({ name, spec }) => (spec.sequential ? [] : name));
   if (names.length === 0) return [];
 
   const { newest, oldest } = await sampledCopies(ctx, names);
   const problems = await Promise.all(newest.map(async ({ id, copy }) => {
-    const found = await checkCopy(ctx, id, copy);
+    const found = await checkCopy(ctx, { id, copy }, absent);
     const old = oldest.find((each) => each.copy.target === copy.target && each.id !== id);
-    return found.length > 0 || old === undefined ? found : checkCopy(ctx, old.id, old.copy);
+    return found.length > 0 || old === undefined ? found : checkCopy(ctx, old, absent);
   }));
   return problems.flat();
 }
@@ -166,8 +168,11 @@ export function expiryProblems(ctx: Context, target: PooledTarget): Promise<Targ
   });
 }
 
-/** @param targets those whose marker has just been read */
-export async function missingObjects(ctx: Context, targets: readonly PooledTarget[]):
-Promise<TargetProblem[]> {
-  return [...await missingParts(ctx, targets), ...await missingContainers(ctx, targets)];
+/**
+ * @param targets those whose marker has just been read
+ * @param absent gets the copies that were found missing
+ */
+export async function missingObjects(ctx: Context, targets: readonly PooledTarget[],
+  absent: SampledCopy[] = []): Promise<TargetProblem[]> {
+  return [...await missingParts(ctx, targets), ...await missingContainers(ctx, targets, absent)];
 }

@@ -7,7 +7,8 @@
  * Invariant: the mark is only a hint. Every report checks the ledger and the files again.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
-import { countsForPolicy, ledgerPath, readLedger } from '../state/ledger.js';
+import type { ObjectId } from '../state/ledger.js';
+import { countsForPolicy, isAmong, ledgerPath, readLedger } from '../state/ledger.js';
 import { markedContainers, membersOf } from '../state/members.js';
 import { ON_LEDGER } from '../state/xattrs.js';
 import { ignoreUnlessFatal } from '../stop.js';
@@ -26,14 +27,18 @@ export function containersWithoutData(volume: Volume): AsyncGenerator<bigint> {
   return markedContainers(volume, NO_DATA);
 }
 
-/** Searches the containers until it has found `filesMax` files. */
+/**
+ * Searches the containers until it has found `filesMax` files.
+ * @param missing objects that their targets lack, although no ledger says so yet
+ */
 export async function filesWithoutData({ volume, targets }: Store, ids: Iterable<bigint>,
-  filesMax: number): Promise<bigint[]> {
+  filesMax: number, missing: readonly ObjectId[] = []): Promise<bigint[]> {
   const inos = new Set<bigint>();
   for (const id of ids) {
     if (inos.size >= filesMax) break;
     const good = (await readLedger(volume, id))?.copies
-      .filter((copy) => countsForPolicy(copy) && targets.find(copy.target) !== undefined);
+      .filter((copy) => countsForPolicy(copy) && targets.find(copy.target) !== undefined)
+      .filter((copy) => !isAmong(missing, copy));
     if (good === undefined || good.some((copy) => copy.gaps.length === 0)) continue;
     // A leased or unreadable file has a report of its own.
     const members = await membersOf(volume, id).catch(ignoreUnlessFatal);

@@ -1,12 +1,12 @@
 /**
  * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
- * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
+ * agents. `problems` lists what is wrong, and the exit status is 1 if data is lost or out of reach.
  * A terminal gets the verdict first, and the details only with --verbose.
  */
 import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import { holdText } from '../../admin/operations/keep_text.js';
 import { openTipAdvice } from '../../admin/operations/summaries.js';
-import { DIFFERS, StatusReader, countUnreleasable, jumpText } from '../../archiver.js';
+import { DIFFERS, StatusReader, UNRECORDED, countUnreleasable, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { quotedPath } from '../../env/os/path_bytes.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';
@@ -92,6 +92,13 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...alive.flatMap((agent) => taskProblems(agent, s.at)),
     ...reporters.flatMap(passProblems),
   ])].map(printable);
+}
+
+/** A single target that is down, a failed copy and a backlog lose nothing; `doctor` has those. */
+export function exitStatusOf({ noData, failed, targets }: ArchiveStatus): 0 | 1 {
+  const hasUnrecorded = failed.examples.some(({ reason }) => reason.includes(UNRECORDED));
+  const isCutOff = targets.length > 0 && targets.every(({ reachable }) => reachable === false);
+  return noData.files > 0 || hasUnrecorded || isCutOff ? 1 : 0;
 }
 
 function targetLines(t: TargetStatus): [label: string, text: string][] {
@@ -215,6 +222,6 @@ export const statusCommand = archiveCommand({
         examples: status[key].examples.map((f) => ({ ...f, ...bytesJson('path', f.path) })) }]);
     io.result(snakeCase({ ...status, ...Object.fromEntries(lists), unreleasable, problems },
       ['targetErrors']) as object);
-    return 0;
+    return exitStatusOf(status);
   }, { log: silentLog, mode: 'probe' }),
 });
