@@ -36,6 +36,8 @@ export interface Chain {
   gaps: string[];
   /** With `atMs`: a later part shows that none is missing between `head` and that time. */
   isFinal: boolean;
+  /** With `atMs`: a warning has said that `head` may not have the state of that time. */
+  isApproximate?: true;
 }
 
 export interface ChainOptions {
@@ -135,22 +137,27 @@ const readerOf = (store: PartStore, o: ChainOptions): Read => (listed) =>
  * @throws NO_CATALOGUE if there is no such part, CATALOGUE_FORMAT
  */
 export async function selectHead(store: PartStore, o: ChainOptions):
-Promise<Pick<Chain, 'head' | 'gaps' | 'isFinal'> & { first: PartContents }> {
+Promise<Pick<Chain, 'head' | 'gaps' | 'isFinal' | 'isApproximate'> & { first: PartContents }> {
   const read = readerOf(store, o);
   const gaps: string[] = [];
-  const candidates = await candidatesOf(store, o, read);
+  const doubt: Pick<Chain, 'isApproximate'> = {};
+  const warn = (message: string): void => {
+    doubt.isApproximate = true;
+    o.warn(message);
+  };
+  const candidates = await candidatesOf(store, { ...o, warn }, read);
   const last = candidates.at(-1);
   const isFinal = last !== undefined && o.headId === undefined && o.atMs !== undefined &&
-    await checkSuccessor(store, last, o.atMs, read, gaps, o.warn);
+    await checkSuccessor(store, last, o.atMs, read, gaps, warn);
   const [head, first] = await findHead(store, o, candidates, gaps);
-  return { head, first, gaps, isFinal };
+  return { head, first, gaps, isFinal, ...doubt };
 }
 
 /** Calls `use` for each part of the chain, newest first. @throws as `selectHead` does */
 export async function readChain(store: PartStore, o: ChainOptions,
   use: (part: PartContents, done: number, total: number) => Promise<void>): Promise<Chain> {
   const read = readerOf(store, o);
-  const { head, first, gaps, isFinal } = await selectHead(store, o);
+  const { head, first, gaps, ...timing } = await selectHead(store, o);
   const base = first.header.base ?? 0;
   const needed = store.parts.filter(({ number }) => number >= base && number <= head.number);
   let parts = 0;
@@ -173,7 +180,7 @@ export async function readChain(store: PartStore, o: ChainOptions,
   }
   const { partial } = first.header;
   const complete = first.header.base !== null && partial !== true;
-  return { head, parts, complete, gaps, isFinal, ...partial && { partial } };
+  return { head, parts, complete, gaps, ...timing, ...partial && { partial } };
 }
 
 /** The first part after `position` whose whole chain is listed, and that is not left alone. */

@@ -47,7 +47,8 @@ export function ownerOnly(leaf: Leaf): Leaf {
     inode: { ...inode, mode: inode.mode & ~GROUP_AND_OTHERS, xattrs },
     report(report, place) {
       leaf.report(report, place);
-      report.ownerOnly(place);
+      report.exception(place, 'owner_only', 'only its owner has access now, because this version '
+        + 'was in a directory with other permissions');
     },
   };
 }

@@ -8,7 +8,7 @@
  *
  * Invariant: nothing here changes the destination. Names have one character per byte.
  */
-import { escapePath, pathText } from '../../env/os/path_bytes.js';
+import { pathText } from '../../env/os/path_bytes.js';
 import { inBatches } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -21,7 +21,7 @@ import { unless } from './directory.js';
 import { encodeNames } from './item_text.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
-import { namesOf, pathOf, placeOf } from './report.js';
+import { namesOf, placeOf } from './report.js';
 import type { TreeDirectory } from './tree.js';
 import { inParent } from './tree.js';
 import type { Leaf } from './versions.js';
@@ -100,8 +100,8 @@ export class RestoredPairs {
           report.problem(placeOf(path), 'conflict',
             `${danger}, so move the journal away before you open the database`);
         } else {
-          const shown = escapePath(pathOf(placeOf(path)));
-          this.recovery.err(`${shown}: ${danger}, so check a copy of the two files first`);
+          report.exception(placeOf(path), 'journal',
+            `${danger}, so check a copy of the two files first`);
         }
       }
     }

@@ -1,12 +1,13 @@
 /**
  * Compares a directory that a `restore` has created with the deleted one at its path. A user's
- * restore omits the entries of other users, and an interrupted one may have been used since.
+ * restore omits the entries of other users, a restore of one file omits all others, and an
+ * interrupted one may have been used since.
  *
  * Nothing marks a restored directory. The evidence is a new inode with the path and the exact mtime
  * of a deleted one: the directory itself, or one of its entries.
  *
- * Invariant: an entry is not omitted if it belongs to the user who restored, or if the
- * catalogue has had its path since. It was then deleted after the restore.
+ * Invariant: an entry is not omitted if the catalogue has had its path since. It was then deleted
+ * after the restore.
  */
 import { joinSorted } from '../../util/join.js';
 import type { History, LastState } from '../catalogue/history.js';
@@ -102,6 +103,35 @@ export async function mayBeUserRestore(state: TreeState, oldestMs: number): Prom
   return false;
 }
 
+/** Whether it has had its path since before the history, which begins at `oldestMs`. */
+export function predatesHistory({ entries }: LastState, oldestMs: number): boolean {
+  // A rename changes the ctime.
+  return entries.every(({ inode }) => Number(inode.ctime / 1_000_000n) < oldestMs - CLOCK_SKEW_MS);
+}
+
+/** The last states of the other directories that were deleted at its path, newest first. */
+export async function deletedBefore(history: History, state: LastState): Promise<LastState[]> {
+  const past = await history.lookup(namesAlong(state));
+  if (past === null) return [];
+
+  // A rebuild keeps the crtime, but not the inode number.
+  const crtimes = new Set([inodeOf(state).crtime]);
+  const states: LastState[] = [];
+  for (const { to, directory, ending } of past.spans.toReversed()) {
+    const part = history.parts[to - 1];
+    if (directory === 0 || part === undefined || part.position >= state.part.position) continue;
+
+    const { inode } = past.entryAt(to - 1);
+    if (crtimes.has(inode.crtime)) continue;
+    crtimes.add(inode.crtime);
+    if (ending !== 'deleted' || looksUnfinished(inode)) continue;
+
+    const [root, ...entries] = past.entriesAt(to - 1);
+    states.push({ part, root: root?.inode ?? null, entries });
+  }
+  return states;
+}
+
 /** The inodes that have had a path since its state, outside unfinished restores. */
 async function laterInodes(history: History, state: LastState): Promise<InodeLine[]> {
   const past = await history.lookup(namesAlong(state));
@@ -144,11 +174,11 @@ export async function restoringUid(history: History, earlier: TreeState): Promis
   return await wasRestored(history, earlier) ? first.uid : null;
 }
 
-/** What the restore of `uid` has left out. A directory stands for all its contents. */
+/** What a later directory lacks of a deleted one. A directory stands for all its contents. */
 export async function* omittedEntries(history: History, deleted: TreeState, restored: TreeState,
-  uid: number, mayList: MayList): AsyncGenerator<TreeState> {
+  mayList: MayList): AsyncGenerator<TreeState> {
   for await (const { state, counterpart } of compare(deleted, restored, mayList)) {
-    if (counterpart !== undefined || inodeOf(state).uid === uid) continue;
+    if (counterpart !== undefined) continue;
     if ((await laterInodes(history, state)).length === 0) yield state;
   }
 }

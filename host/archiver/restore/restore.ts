@@ -7,6 +7,7 @@
  *   - new online files have no record, so they keep no container alive; the agent copies them again
  *   - without `released` it changes neither the targets nor the manager's state, so it also works
  *     on a volume that does not own its archive, and without any volume
+ *   - the status is 0 only if nothing that was asked for is missing, torn or from another time
  */
 import { basename, dirname, join } from 'node:path';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
@@ -16,6 +17,7 @@ import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ledgerIn } from '../catalogue/ledger_lines.js';
 import { isSafeName } from '../catalogue/line.js';
+import { atText } from '../catalogue/part_text.js';
 import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
 import { storedPieces } from '../state/piece_hashes.js';
@@ -71,7 +73,8 @@ export interface RestoreOptions {
 }
 
 export interface Restored {
-  status: 0 | 1;
+  /** 4: done, with the exceptions that it has named. */
+  status: 0 | 1 | 4;
   report: Report;
   chain: Chain;
   destination: string;
@@ -231,6 +234,7 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
       (path, ino) => isDeleted(recovery, o, path, ino));
     if (recovery.atMs === undefined && o.losses === undefined) {
       await selection.completePartialRestores();
+      await selection.findFullerDirectories();
     }
     const sources = withoutFailures(o, batch, selection, report);
     if (sources.length > 0) common = commonAncestor(sources, common);
@@ -238,6 +242,11 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
       const omission = selection.omissions.get(names);
       if (omission !== undefined) {
         report.problem(placeOf([encodePath(shown)]), omission.kind, omission.message);
+      }
+      const fuller = selection.fullerDirectories.get(names);
+      if (fuller !== undefined) {
+        report.exception(placeOf([encodePath(shown)]), 'omitted', 'a directory that was deleted '
+          + `at this path has files that this one lacks; use --at ${atText(fuller)} for those`);
       }
 
       const tree = selection.removed.get(names);
@@ -268,6 +277,14 @@ async function finishListed(volume: Volume, top: TreeDirectory,
     else result.left.push(entry.inode.ino);
   }
   return result;
+}
+
+function statusOf({ doubts, atMs }: Recovery, report: Report, chain: Chain): Restored['status'] {
+  if (doubts.status(report.problemCount) !== 0) return 1;
+
+  // Without a time, the user asks for the last archived version, even if it is an older one.
+  const missesTime = atMs !== undefined && (report.olderCount > 0 || chain.isApproximate === true);
+  return missesTime || report.inconsistentCount > 0 || report.exceptionCount > 0 ? 4 : 0;
 }
 
 /** @throws if the catalogue is not usable, or a single path is not in it */
@@ -335,7 +352,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (finished !== undefined) await top.syncAll();
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
-  return { status: recovery.doubts.status(report.problemCount), report, chain: selection.chain,
+  return { status: statusOf(recovery, report, snapshot.chain), report, chain: selection.chain,
     destination: join(directory, ...names.map(decodePath)), removed,
     omitsDeleted: selection.omitsDeleted, ...finished };
 }

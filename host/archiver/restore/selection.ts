@@ -4,7 +4,8 @@
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
  * history, all in one pass. Only a deleted directory needs all of it: the last state with it,
  * and the names that its removal had taken by then (`catalogue/removal.ts`). A directory that a
- * user has restored in part also gets the omitted entries (`partial_restore.ts`).
+ * user has restored in part also gets the omitted entries (`partial_restore.ts`). For any other
+ * directory that lacks files of a deleted one at its path, that one's time is reported.
  *
  * Invariants
  *   - each name occurs once, however the paths overlap
@@ -32,7 +33,8 @@ import { encodeNames } from './item_text.js';
 import { NamedLinks } from './named_links.js';
 import type { TreeState } from './partial_restore.js';
 import {
-  hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, restoringUid,
+  deletedBefore, hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries,
+  predatesHistory, restoringUid,
 } from './partial_restore.js';
 import type { Recovery } from './recovery.js';
 import { atText, catalogueText } from '../catalogue/part_text.js';
@@ -99,6 +101,12 @@ const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
 const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.at(-1)?.inode;
 const atOption = (part: ListedPart): string => `--at ${atText(part)}`;
 
+/** The order in which a `History` finds paths fastest. */
+function inLookupOrder(paths: readonly Path[]): Path[] {
+  return paths.map((path) => ({ path, key: encodeNames(path) }))
+    .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
+}
+
 /** For `.catch`: null if the parts of a snapshot have expired or are missing. */
 const nullIfGap = nullIfCode('CATALOGUE_GAP');
 
@@ -128,6 +136,8 @@ export class Selection implements AsyncDisposable {
   readonly failures = new Map<Path, Problem>();
   /** The directories that are restored without some contents, which need `--at`. */
   readonly omissions = new Map<Path, Problem>();
+  /** For a directory that lacks files of a deleted one at its path: the part that has them. */
+  readonly fullerDirectories = new Map<Path, ListedPart>();
   /** The catalogue that the result names: the newest one that a path was found in. */
   chain: Chain;
   /** The deleted directories among the paths. */
@@ -171,6 +181,7 @@ export class Selection implements AsyncDisposable {
     this.earlierFile = this.lastFile;
     for (const map of [this.failures, this.removed, this.directories]) map.clear();
     this.omissions.clear();
+    this.fullerDirectories.clear();
     this.trees.clear();
   }
 
@@ -236,6 +247,23 @@ export class Selection implements AsyncDisposable {
     }
   }
 
+  /** Fills `fullerDirectories`. Call it last, because the selected entries are not lacking. */
+  async findFullerDirectories(): Promise<void> {
+    const oldestMs = this.recovery.store.parts[0]?.timeMs ?? 0;
+    const paths = [...this.trees]
+      .filter(([path]) => !this.failures.has(path) && !this.omissions.has(path))
+      .filter(([, state]) => !predatesHistory(state, oldestMs)).map(([path]) => path);
+    if (paths.length === 0) return;
+
+    await using narrow = await this.narrowHistory(paths);
+    for (const path of inLookupOrder(paths)) {
+      const state = this.trees.get(path) as TreeState;
+      const earlier = await deletedBefore(narrow ?? await this.loadHistory(), state);
+      const part = await this.partWithOmitted(state, earlier);
+      if (part !== null) this.fullerDirectories.set(path, part);
+    }
+  }
+
   /**
    * Fails the sources whose literal path the archive has in another directory than the one that
    * the symlink leads to: they could mean either file. Call it before `select`.
@@ -262,8 +290,7 @@ export class Selection implements AsyncDisposable {
 
   /** False for a named file or deleted directory, which needs a step of its own. */
   canStartAt(top: Path): boolean {
-    let node: Node | undefined = this.root;
-    for (const name of top) node = node?.children.get(name.toString('latin1'));
+    const node = this.nodeAt(top);
     return node?.isNamed !== true || (isDirectory(node) && node.snapshot === this.newest);
   }
 
@@ -287,6 +314,12 @@ export class Selection implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.history?.[Symbol.asyncDispose]();
+  }
+
+  private nodeAt(path: Path): Node | undefined {
+    let node: Node | undefined = this.root;
+    for (const name of path) node = node?.children.get(name.toString('latin1'));
+    return node;
   }
 
   private async findInNewest(paths: readonly Path[], isDeleted: IsDeleted): Promise<Findings> {
@@ -421,15 +454,20 @@ export class Selection implements AsyncDisposable {
     return states;
   }
 
-  /** Only directories need the whole history. Batches share that, so it is read only once. */
+  /** Null if the whole history is cheaper: it is loaded already, or batches will share it. */
+  private async narrowHistory(only: readonly Path[]): Promise<History | null> {
+    if (this.isBatched || this.history !== null) return null;
+    const { history: lineage, search, effects: { scratch } } = this.recovery;
+    return await History.load(lineage, scratch, { ...search, only });
+  }
+
+  /** Only directories need the whole history. */
   private async search(paths: readonly Path[],
     isIgnored: (inodes: readonly InodeLine[]) => boolean): Promise<Map<Path, LastState>> {
-    const sorted = paths.map((path) => ({ path, key: encodeNames(path) }))
-      .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
+    const sorted = inLookupOrder(paths);
 
-    if (!this.isBatched && this.history === null) {
-      const { history: lineage, search, effects: { scratch } } = this.recovery;
-      await using narrow = await History.load(lineage, scratch, { ...search, only: paths });
+    await using narrow = await this.narrowHistory(paths);
+    if (narrow !== null) {
       this.searched = narrow;
       const states = await narrow.lastStates(sorted, isIgnored);
       const inodes = [...states.values()].flatMap((state) => lastInode(state) ?? []);
@@ -553,9 +591,11 @@ export class Selection implements AsyncDisposable {
   private async addOmitted(path: Path, deleted: RemovedState, uid: number): Promise<void> {
     const restored = this.trees.get(path) as TreeState;
     const countBefore = this.omittedCount;
-    const omitted = omittedEntries(await this.loadHistory(), deleted, restored, uid,
+    const omitted = omittedEntries(await this.loadHistory(), deleted, restored,
       (state) => this.isAllowed(state));
     for await (const state of omitted) {
+      // That restore could create it, so its user may have deleted it since.
+      if (inodeOf(state).uid === uid) continue;
       // Further paths would break the sort order of the batches.
       if (this.isBatched || ++this.omittedCount > OMITTED_MAX) {
         this.omissions.set(path, new Problem('failed', `uid ${uid} has restored it without the `
@@ -577,6 +617,23 @@ export class Selection implements AsyncDisposable {
     if (count === 0) return;
     this.recovery.warnAnyUser(`this includes ${counted(count, 'deleted name')} that the restore of `
       + `uid ${uid} has left out, as of ${atOption(deleted.removal.before)}`);
+  }
+
+  /** The last part before the removal of the first of `earlier` that has an unselected entry. */
+  private async partWithOmitted(selected: TreeState, earlier: readonly LastState[]):
+  Promise<ListedPart | null> {
+    for (const candidate of earlier) {
+      if (!await this.isAllowed(candidate)) continue;
+      const deleted = await this.removedState(candidate).catch(nullIfGap);
+      if (deleted === null) continue;
+
+      const omitted = omittedEntries(await this.loadHistory(), deleted, selected,
+        (state) => this.isAllowed(state));
+      for await (const state of omitted) {
+        if (this.nodeAt(namesAlong(state))?.isNamed !== true) return deleted.removal.before;
+      }
+    }
+    return null;
   }
 
   private async removedState({ part, root, entries }: LastState): Promise<RemovedState> {

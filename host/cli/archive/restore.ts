@@ -63,8 +63,8 @@ export async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recov
   io.out(`Restored ${isList ? `${counted(sources.length, 'path')} below ` : ''}${
     escapePath(destination)} from ${catalogueText(result)}: ${countsText(report)}.`);
   if (result.omitsDeleted) {
-    io.out('Note: a directory that still exists, or was created again, is restored without the '
-      + 'files that were deleted from it; name those files, or choose a time with --at.');
+    io.out('Note: a directory that still exists is restored without the files that were deleted '
+      + 'from it; name those files, or choose a time with --at.');
   }
   for (const line of restoreDetails(result, isReleased)) io.out(line);
 

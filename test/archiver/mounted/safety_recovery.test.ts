@@ -65,7 +65,10 @@ t.test('restore --at after one run with a wrong clock',
     rig.runAYearAhead();
     const times = { first, second: archive('second'), third: archive('third') };
     for (const [version, time] of Object.entries(times)) {
-      rig.mustArchive('restore', rig.file('file'), '--at', time, '--to', rig.path(version));
+      const { status } =
+        rig.archive('restore', rig.file('file'), '--at', time, '--to', rig.path(version));
+      // The part with the wrong time may have been written before the first time.
+      t.equal(status, version === 'first' ? 4 : 0);
       t.equal(fs.readFileSync(rig.path(version), 'utf8'), version);
     }
     rig.mustArchive('restore', rig.file('file'), '--to', rig.path('last'));

@@ -245,6 +245,19 @@ t.test('users restore their files', { ...options }, async (t) => {
   });
 });
 
+t.test('a directory that lacks the files of a deleted one', { ...options }, async (t) => {
+  const rig = await UsersRig.create(t);
+  for (const script of ['mkdir alice/d; echo old >alice/d/old', 'rm -r alice/d; mkdir alice/d']) {
+    rig.shAs(ALICE, script);
+    rig.mustArchive('run', '--once');
+  }
+  await rig.startAgent();
+
+  const { status, out } = rig.archiveAs(ALICE, 'restore', '--json', 'alice/d');
+  t.equal(status, 4);
+  t.match(JSON.parse(out), { exceptions: [{ path: 'alice/d', kind: 'omitted' }] });
+});
+
 t.test('in a bind mount, and below a root of mode 0711', { ...options }, async (t) => {
   const rig = await UsersRig.create(t);
   // With ACLs, mountinfo also calls the root of the volume `/volume`.

@@ -138,9 +138,10 @@ Promise<{ files: number; bytesRead: number; directories: number }> {
 }
 
 t.test('the cost of deleted directories is linear, whenever they were deleted', async (t) => {
-  const few = await scratchCost(new Archive(t), 60, 6);
-  const many = await scratchCost(new Archive(t), 240, 24);
-  t.strictSame([few.directories, many.directories], [60, 240]);
+  // Both exceed the cache of a table, in which further lookups would cost nothing.
+  const few = await scratchCost(new Archive(t), 120, 12);
+  const many = await scratchCost(new Archive(t), 480, 48);
+  t.strictSame([few.directories, many.directories], [120, 480]);
   t.equal(many.files, few.files, 'scratch files');
   t.ok(many.bytesRead < 6 * few.bytesRead, `${few.bytesRead} and ${many.bytesRead} bytes read`);
 });

@@ -31,7 +31,7 @@ t.test('small files take one request per container, within parallel', async (t) 
   t.equal(a.counted['near']?.containerGets, 1, 'a second run fetches only what is missing');
 });
 
-t.test('a list keeps its paths and hard links, and reads the catalogue once', async (t) => {
+t.test('a list keeps its paths and hard links, and shares its reads of the catalogue', async (t) => {
   const a = new Archive(t);
   const [one, two, linked] = await a.pack([a.near], 'one', 'two', 'linked');
   a.part([line(2, DIR, [[1, 'a']], { mode: 0o40750 }), line(3, DIR, [[1, 'b']]),
@@ -41,7 +41,8 @@ t.test('a list keeps its paths and hard links, and reads the catalogue once', as
   t.strictSame([result.status, result.report.counts.hard_links], [0, 1]);
   t.strictSame(a.files(), { 'a/same': 'one', 'a/x': 'linked', 'b/same': 'two', 'b/y': 'linked' });
   t.strictSame([a.stat('a/x').ino, a.stat('a').mode], [a.stat('b/y').ino, 0o40750]);
-  t.strictSame(a.counted['near']?.gets.filter((key) => key.startsWith('n/')), [keyOf(1)]);
+  t.strictSame(a.counted['near']?.gets.filter((key) => key.startsWith('n/')),
+    [keyOf(1), keyOf(1)], 'for the snapshot, and for the history of the named directories');
 
   fs.chmodSync(join(a.dir, 'to/a'), 0o700);
   const bad = await a.restore(['nothing', '../x', 'a/x'], { keep: true, overwrite: true });

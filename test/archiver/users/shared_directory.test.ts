@@ -50,7 +50,9 @@ t.test("a colleague's partial restore hides no files", needsRoot, async (t) => {
     line(ino + 2, DIR, [[ino, 's']], { ...RESTORED, crtime })];
   const check = async (when: string): Promise<void> => {
     for (const options of [asBob(), {}]) {
-      t.equal((await a.restore('d', options)).status, 0, when);
+      // The catalogue cannot tell whether Alice has left out `junk`, or restored and deleted it.
+      t.match(await a.restore('d', options),
+        { status: 4, report: { exceptions: [{ kind: 'omitted', reason: /--at @1\b/ }] } }, when);
       t.strictSame(a.files(), { 'd/a': 'edited', 'd/b': 'old', 'd/s/b': 'old' }, when);
     }
     t.strictSame([a.stat('d').uid, a.stat('d/s').uid], [0, ALICE.uid]);
