@@ -14,6 +14,7 @@ import type { Inode } from '../../host/archiver/volume/volume.js';
 import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { runDays, verifyFile } from './scene_steps.js';
 import { simRootOf } from './sim_tree.js';
 
 const SCRATCH = 'targets: {near: {folder: /n}}\n'
@@ -173,6 +174,32 @@ await t.test('adopt restores the checksums of an online file that lost its recor
   await s.once();
   const { ino } = s.mount.find('a');
   t.match(await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino)), { outcome: 'conflict' });
+});
+
+await t.test('fallocate does not cost a scratch file its copy and its checksums', async (t) => {
+  const s = await Scene.start(`${SCRATCH}${ON_DEMAND}keep: 1d\n`);
+  await s.write('a');
+  await s.once();
+  s.mount.rename('a', 'a.tmp');
+  s.mount.growByFallocate('a.tmp', 9000);
+  await runDays(s, 5);
+
+  t.equal(s.containers().length, 1, 'the copy has the present contents, so it stays');
+  corruptOnDisk(s, 'a.tmp');
+  t.equal((await verifyFile(s, 'a.tmp')).outcome, 'conflict');
+});
+
+await t.test('the copy of a scratch file expires after a write', async (t) => {
+  const s = await Scene.start(`${SCRATCH}${ON_DEMAND}keep: 1d\n`);
+  await s.write('a');
+  await s.once();
+  s.mount.rename('a', 'a.tmp');
+  s.mount.growByFallocate('a.tmp', 9000);
+  await s.once();
+  await s.mount.write('a.tmp', bytesOf('later'));
+  await runDays(s, 5);
+
+  t.strictSame(s.containers(), []);
 });
 
 await t.test('--keep copy leaves the copy from an earlier conflict', async (t) => {

@@ -23,8 +23,8 @@ import { candidateOf } from './candidate.js';
 import { mayHaveTail } from './trim.js';
 
 /**
- * obsolete     the file needs no copy any more, so its records can go once it has rested: a file
- *              that is being overwritten is empty for a moment
+ * obsolete     the file needs no copy any more, so the records of its earlier contents can go
+ *              once it has rested: a file that is being overwritten is empty for a moment
  * unrecorded   it has offline data and no record of that
  */
 export type Plan = Candidate | 'obsolete' | 'unrecorded' | null;
@@ -63,6 +63,11 @@ const removeBefore = (id: RecordId): Edit => (row) => {
   return remove.length === 0 ? null : { remove };
 };
 
+/** fallocate raises the data version, but the record still describes the file's contents. */
+function versionOfContents({ record, stat }: FileView): bigint {
+  return record !== null && stat.size > 0 ? record.version : stat.dataVersion;
+}
+
 function planCopy(ctx: Context, { row, view }: Inspected, ledgers: Ledgers): Verdict {
   const { stat, record, records, placement } = view;
   const isOnline = stat.offlineBlocks === 0;
@@ -76,7 +81,7 @@ function planCopy(ctx: Context, { row, view }: Inspected, ledgers: Ledgers): Ver
 
   if (placement.copies.length === 0 || stat.size === 0) {
     if (!isOnline) return { ...protectionIn(ctx, view, ledgers), plan: null, lacking: [] };
-    return { plan: records.some((r) => r.version < stat.dataVersion) ? 'obsolete' : null };
+    return { plan: records.some((r) => r.version < versionOfContents(view)) ? 'obsolete' : null };
   }
 
   if (isCurrent || !isOnline) {
@@ -178,6 +183,6 @@ export async function planAll(ctx: Context, files: readonly Inspected[], cache: 
 export function removeObsolete(ctx: Context, files: readonly Inspected[], onError: OnError):
 Promise<void> {
   return editFiles(ctx, files.map((file) =>
-    ({ file, edit: removeBefore({ version: file.row.stat.dataVersion, generation: 0 }) })),
+    ({ file, edit: removeBefore({ version: versionOfContents(file.view), generation: 0 }) })),
   onError);
 }

@@ -196,7 +196,6 @@ export class History {
       else if (isFile(node)) this.observeWrite(entry, node);
       this.seenVersions.set(entry, node.dataVersion);
       entry.node = node;
-      if (isFile(node)) this.observeExemption(entry);
     }
     for (const entry of this.entries.values()) {
       if (present.has(entry) || entry.node === null) continue;
@@ -288,14 +287,6 @@ export class History {
     }
     // An overwrite that the crash has cut short.
     this.noteRot(node);
-  }
-
-  /** Limit 5: a file whose rule asks for no copy loses its checksums with its next version. */
-  private observeExemption(entry: Entry): void {
-    const data = dataOf(entry);
-    if (data.dataVersions.size === 1 || this.placement(entry).copies.length > 0) return;
-    data.good.push(...data.rotten.splice(0));
-    data.archivedOn.clear();
   }
 
   private addData(entry: Entry, node: SimNode, writtenMs = 0): void {
