@@ -83,6 +83,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'late-versions', 'load,adopt,regain,roll-forward'],
   ['a write does not hide the old version that another volume has taken from a tip', 'archived',
     'recover-at,recover-no-dump,takeover-other,change,roll-forward'],
+  ['a deleted file does not return by way of the dump of an earlier state', 'rekeyed-policy',
+    'rebuild-at,dump,recover-meta,takeover-other,backup,recover-data,kill:33'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
@@ -104,6 +106,16 @@ void t.test('the usual procedures return every file, and archive new work', asyn
     t.strictSame(explorer.findings.lines(), [], first);
     t.strictSame([...volume.tree.values()].sort(), versions.protected.sort(), `${first}: files`);
   }
+});
+
+void t.test('a dump from before the first part of a rebuilt volume gets the deletions', async (t) => {
+  const explorer = newExplorer();
+  const { volume, status } =
+    await explorer.runSequence('archived', ['rebuild-at', 'dump', 'recover-meta']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.notOk(volume.tree.has('public'), 'it was deleted after the time of the rebuild');
+  t.equal(status, 0);
 });
 
 const inosOf = ({ volume: { cluster } }: World): string[] =>

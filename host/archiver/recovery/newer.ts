@@ -63,6 +63,8 @@ export interface Newer {
 export interface DifferenceOptions {
   /** Null if that catalogue has expired, or is unknown. */
   base: Snapshot | null;
+  /** The volume was rebuilt from the base, and has not written it. */
+  isRebuiltFromBase: boolean;
   /** The volume has gone its own way, so nothing is to be renamed or deleted. */
   isLate: boolean;
   /** An interrupted roll-forward has changed the volume, too. */
@@ -146,9 +148,12 @@ export class Difference {
   readonly conflicts = new InoBitmap();
   readonly isLate: boolean;
   readonly isUnused: boolean;
+  /** The volume keeps a name that the catalogue lacks, for want of proof that it was deleted. */
+  mayKeepDeleted = false;
   /** By the catalogue's inode numbers: those that differ, and keep the volume's state. */
   private readonly kept = new InoBitmap();
   private readonly base: Snapshot | null;
+  private readonly canProveByBase: boolean;
   /** Without a base, any recent change of an inode may be a user's. */
   private readonly suspectsChanges: boolean;
   private readonly isResumed: boolean;
@@ -164,12 +169,14 @@ export class Difference {
   private readonly slots: Gate;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate, isResumed, isUnused, hasAllTargets, hasOpenTips, holdings }:
+    { base, isRebuiltFromBase, isLate, isResumed, isUnused, hasAllTargets, hasOpenTips, holdings }:
     DifferenceOptions) {
     this.lines = new RowLookup(ctx, LINE_PARTS);
     this.stats = new RowLookup(ctx);
     this.slots = new Gate(ctx.tuning.fileParallel);
     this.base = base;
+    // A former owner without a chain has adopted the tip and declined it, as after a trial.
+    this.canProveByBase = isRebuiltFromBase && snapshot.isWhole && !isLate;
     this.isLate = isLate;
     this.isResumed = isResumed;
     this.isUnused = isUnused;
@@ -299,6 +306,18 @@ export class Difference {
     return was === null || (isUncopied(was) && recordsOf(was).length === 0);
   }
 
+  /**
+   * Whether a name that the catalogue lacks was deleted, unless it is newer. Even if a rebuilt volume
+   * has never catalogued its files, the catalogue's history has had those of the base.
+   */
+  async provesDeletion(own: InodeLine, path: Buffer): Promise<boolean> {
+    if (provesDeletions(this.snapshot, this.fork)) return true;
+
+    const was = this.canProveByBase ? (await this.baseEntry(path))?.inode : undefined;
+    if (was === undefined) return false;
+    return typeOf(own) === 'directory' ? isSameInode(was, own) : isEqual(was, own);
+  }
+
   /** Whether a user may have made a file immutable since the fork. See also `conflicts`. */
   async isNewlyImmutable(own: InodeLine): Promise<boolean> {
     // The base can predate a flag that the dump has, and `adopt` changes inodes too.
@@ -363,7 +382,10 @@ export class Difference {
       (kind === 'leave' ? [] : await this.ofItem(item, lacking)));
     for await (const found of ofCatalogue) yield* found;
     this.lacking = lacking;
-    if (!provesDeletions(this.snapshot, this.fork)) return;
+    if (!provesDeletions(this.snapshot, this.fork) && !this.canProveByBase) {
+      this.mayKeepDeleted = true;
+      return;
+    }
     const positions = volume.inodes(START, await state.settle(clock));
     for await (const found of mapAhead(positions, parallel, ({ ino }) => this.ofInode(ino))) {
       yield* found;
@@ -530,7 +552,8 @@ export class Difference {
     const deleted: Newer[] = [];
     for (const path of paths) {
       if (this.isByPath && !await this.isUntouched(own, path, null)) continue;
-      deleted.push({ kind: 'deleted', path });
+      if (await this.provesDeletion(own, path)) deleted.push({ kind: 'deleted', path });
+      else this.mayKeepDeleted = true;
     }
     return deleted;
   }

@@ -15,7 +15,7 @@
  *   - blocks that may have been reused do not count as the archive's version, unless the file's
  *     own record describes it. Nothing else would keep that version once its tip is closed.
  *   - nothing is pruned by a catalogue with gaps. One that may lack files prunes only the former
- *     names of those that it has.
+ *     names of those that it has, and what a rebuild has brought from the base.
  *   - each walk can be repeated after a kill
  */
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
@@ -45,7 +45,7 @@ import { CONFLICT, hasSameBytes } from '../state/record.js';
 import { isUnverified } from '../state/unverified.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
-import { predatesCheck, provesDeletions } from './fork.js';
+import { predatesCheck } from './fork.js';
 import type { Difference } from './newer.js';
 import { asideSuffix, isSameInode, mayHaveSameData } from './newer.js';
 import { isPurgedFile } from './purged_files.js';
@@ -186,7 +186,7 @@ export class RollForward {
   /** @param dir the catalogue's directory with the same path, if there is one */
   private async prune(directory: TreeDirectory, dir: number | undefined, parent: Place | null):
   Promise<void> {
-    const { difference: { fork, shared, snapshot }, tree: { pins } } = this;
+    const { difference: { shared, snapshot }, tree: { pins } } = this;
     await using listed = await pins.ctx.volume.open((await directory.file.inode()).ino);
     for await (const { name, ino, isFile } of listed?.entries() ?? []) {
       const place = { parent, name: name.toString('latin1') };
@@ -198,10 +198,9 @@ export class RollForward {
         // Another file system can be mounted there.
         if (below !== null && (await below.file.inode()).ino !== ino) return;
         if (below !== null) await this.prune(below, entry?.inode.ino, place);
-        const isKnown =
-          provesDeletions(snapshot, fork) || (dir !== undefined && shared.has(Number(ino)));
+        const isFormerName = dir !== undefined && shared.has(Number(ino));
         const isGone = entry === null || (isFile && await this.isPurgedBefore(ino, entry.inode));
-        if (isGone && isKnown) await this.remove(directory, name, place);
+        if (isGone) await this.remove(directory, name, place, isFormerName);
       });
     }
   }
@@ -216,11 +215,13 @@ export class RollForward {
       await isPurgedFile(this.tree.holdings, own);
   }
 
-  private async remove(directory: TreeDirectory, name: Buffer, place: Place): Promise<void> {
+  private async remove(directory: TreeDirectory, name: Buffer, place: Place,
+    isFormerName: boolean): Promise<void> {
     const { difference } = this;
     await using file = await unless(directory.openEntry(name), 'ENOENT');
     const own = file && await difference.lineOf((await file.inode()).ino);
     if (file === null || own === null) return;
+    if (!isFormerName && !await difference.provesDeletion(own, joinPath(namesOf(place)))) return;
     // The other names of an inode that is up to date were made in this volume.
     const stays = difference.shared.has(own.ino)
       ? own.links.length === 1 || !difference.outdated.has(own.ino)
