@@ -38,6 +38,18 @@ for (const [what, pattern] of Object.entries({ xattrs: /\.arc\./, references: /\
   });
 }
 
+void t.test('so does that of a file whose loss has not moved it in the index', async (t) => {
+  const s = await archived(rule('far') + AT_ONCE);
+  await s.once();
+  await s.setPolicy(rule('near') + ON_DEMAND);
+  s.cluster.commitAll();
+  const { xattrs } = s.mount.find('a');
+  for (const name of [...xattrs.keys()]) xattrs.delete(name);
+
+  await t.rejects(forget(s), /last copy of 1 released/);
+  t.equal(await stage(s, 'a'), 'done');
+});
+
 void t.test('a ledger that is lost after forget comes back with the replacing copy', async (t) => {
   const s = await archived(rule('far') + AT_ONCE);
   await s.setPolicy(rule('near') + ON_DEMAND);

@@ -5,7 +5,7 @@
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
-import { hasLostAllXattrs } from './limits.js';
+import { mayBeUnlocated } from './limits.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
 import { containerOf } from './stored.js';
@@ -42,12 +42,12 @@ export function unhealed(site: Site): string | undefined {
 /** After any `forget`. */
 export function checkReleasedFiles(site: Site, name: string, isConfirmed: boolean): void {
   for (const entry of site.history.files) {
-    if (isConfirmed && hasLostAllXattrs(site, entry)) continue;
-
     const offline = [...entry.node.blocks]
       .flatMap(([nr, { bytes, state }]) => (state === 'offline' ? blockId(nr, bytes) : []));
     // After `resolve --keep copy`, the model's offline blocks still have the corrupt bytes.
     const needed = offline.filter((id) => dataOf(entry).good.every((each) => each.includes(id)));
+    // Limit 1: nothing leads to its copies any more.
+    if (isConfirmed && mayBeUnlocated(site, needed)) continue;
     if (needed.every((id) => !site.stored.has(name, [id]) || isElsewhere(site, name, id))) continue;
     site.violate('read', `forgot ${name}, which has the only data of ${nameOf(entry)}`);
   }

@@ -37,12 +37,10 @@
  *      for no copy.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
- *   8  Double fault: a released file loses its other copies, and silently its record and its
- *      references. Until they are back, `forget --confirm` takes its copy for an earlier version.
- *   9  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
+ *   8  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
  *      the rule under which it was written: they go with it to a target of that rule, or to its
  *      replacement.
- *  10  On a compressed or encrypted target, a corrupt byte makes its whole frame unreadable.
+ *   9  On a compressed or encrypted target, a corrupt byte makes its whole frame unreadable.
  */
 import { withoutAge } from './forms.js';
 import type { Blocks, Data, Entry } from './history.js';
@@ -63,14 +61,6 @@ export function isSuperseded({ key }: SentObject, { node }: Entry): boolean {
   const records = [...node?.xattrs ?? []].filter(([name]) => RECORD.test(name));
   const id = /^c\/(\d+)/.exec(key)?.[1] ?? '';
   return records.length > 0 && !records.some(([, value]) => value.includes(`"${id}"`));
-}
-
-/** Limit 8: since a fault, no xattr of the file names a container. */
-export function hasLostAllXattrs(site: Site, { node }: Entry): boolean {
-  if (node === null || !site.lostLocations.has(`uid ${node.uid}`)) return false;
-
-  return ![...node.xattrs.keys()]
-    .some((name) => RECORD.test(name) || name.startsWith('scoutfs.hide.srch.totl.arc.'));
 }
 
 /** Limits 2 and 3: a part was corrupted as it was written, and its writer could not remove it. */

@@ -166,7 +166,7 @@ export class Oracles implements Observer {
       if (id === undefined || stored.wasSent(target.name, [id], (o) => o !== object)) continue;
       const owners = [...history.owners.get(id) ?? []];
       const isAllowed = owners.some((entry) => {
-        // Limit 9.
+        // Limit 8.
         const earlier = entry.versions.find(({ data, untilMs }) => untilMs !== Infinity &&
           [...data.good, ...data.rotten].some((blocks) => blocks.includes(id)));
         const isSuperseded = stored.containersWith(id) > 1 ||

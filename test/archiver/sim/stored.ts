@@ -79,7 +79,7 @@ function tarMembers(bytes: Buffer): Member[] {
   return members;
 }
 
-/** Limit 10: all members of an encoded container share its only frame. */
+/** Limit 9: all members of an encoded container share its only frame. */
 function isIntact({ target, key, bytes, tar }: SentObject, { at, length }: Member): boolean {
   const [start, end] = tar === bytes ? [at, at + length] : [0, bytes.length];
   return target.objects.get(key)?.bytes.subarray(start, end).equals(bytes.subarray(start, end))
@@ -187,7 +187,7 @@ export class StoredData {
   corrupt(object: SentObject, member: Member, offset = 0): void {
     const { target, key, bytes, tar } = object;
     target.corrupt(key, Math.floor((member.at + offset) * bytes.length / tar.length));
-    // Limit 10.
+    // Limit 9.
     this.noteFault({ object, kind: 'corrupt' }, tar === bytes ? [member] : object.members);
   }
 

@@ -2,15 +2,14 @@
  * Restores the lost records and references of released files before a target leaves. The check for
  * last copies finds files by their references, so it would miss them.
  *
- * Invariant: losing an xattr changes the inode, so such a file is ahead of the copy cursor, or the
- * copy pass has repaired it or marked it as failed. The exception is corruption that `repair` has
- * not noticed, which only a rescan or `adopt` finds.
+ * Invariant: it examines every inode, because corruption can remove an xattr without moving the
+ * inode in the index.
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { inBatches } from '../../../util/async.js';
 import type { Loss } from '../../policy/permit.js';
 import { isBusy } from '../../state/busy.js';
-import { ALL_SHARES, Cursor } from '../../state/cursor.js';
+import { START } from '../../state/cursor.js';
 import { restoreReferences } from '../../state/members.js';
 import { FAILED, RECORD_PARTS, recordFor, recordsIn } from '../../state/record.js';
 import { isFatal } from '../../stop.js';
@@ -23,10 +22,11 @@ import type { Evidence } from './evidence.js';
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;
 
-async function* unchecked({ volume, state, clock }: Context): AsyncGenerator<bigint> {
-  const cursor = new Cursor(volume, state, 'copy');
-  await cursor.assign(ALL_SHARES);
-  for await (const { ino } of cursor.ahead(await state.settle(clock))) yield ino;
+async function* allInodes({ volume, state, clock }: Context): AsyncGenerator<bigint> {
+  for await (const { ino } of volume.inodes(START, await state.settle(clock))) {
+    if (!state.isOwnInode(ino)) yield ino;
+  }
+  // The walk misses an inode that an agent marks meanwhile.
   yield* volume.search(FAILED);
 }
 
@@ -39,7 +39,7 @@ async function lacksRecord({ volume }: Context, row: Row | null): Promise<boolea
 }
 
 async function* unrecorded(ctx: Context): AsyncGenerator<bigint> {
-  for await (const read of readRows(ctx, unchecked(ctx), RECORD_PARTS)) {
+  for await (const read of readRows(ctx, allInodes(ctx), RECORD_PARTS)) {
     const { ino } = read;
     try {
       if (await lacksRecord(ctx, read.row)) yield ino;
