@@ -13,7 +13,7 @@ import { SPARE_DIR, STATE_FILE } from '../../host/archiver/volume/state_paths.js
 import { RELEASE } from '../../host/env/release.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
-import { adoptIn, takeover, treeOf } from './restore/site.js';
+import { adoptIn, rebuildIn, takeover, treeOf } from './restore/site.js';
 import type { Scene } from './scene.js';
 import { AT_ONCE, ONE } from './scene.js';
 import { archived } from './scene_steps.js';
@@ -159,6 +159,53 @@ void t.test('a clone with the same fsid only stages, until a takeover', async (t
   await takeover(s, volume());
   t.match((await s.once()).join(), /owns the archive/);
   t.strictSame([await s.once(volume()), s.containers().length], [[], 2]);
+});
+
+for (const how of ['run --once', 'an agent']) {
+  void t.test(`an unmarked clone deletes nothing that its original needs: ${how}`, async (t) => {
+    const s = await archived(POLICY);
+    const [tree, clone] = [await treeOf(s), s.cluster.clone().mount()];
+    clone.unlink('a');
+    t.strictSame(await s.once(clone.volume()), [], 'the clone writes the next part');
+
+    if (how === 'an agent') await killedAgent(s);
+    else t.match((await s.once()).join(), /another volume wrote catalogue part/);
+    await outlastKeep(s, clone);
+    t.equal(s.containers().length, 1);
+
+    await takeover(s);
+    t.strictSame([await s.once(), await treeOf(s)], [[], tree], 'the original gets it back');
+    t.match(await outlastKeep(s, clone), /one of the two is a dump or a clone/);
+    t.strictSame([await outlastKeep(s, s.mount), await treeOf(s)], ['', tree]);
+  });
+}
+
+void t.test('an outdated clone suspends expiry until a takeover, and nothing else', async (t) => {
+  const s = await archived(POLICY);
+  const clone = s.cluster.clone().mount();
+  s.mount.unlink('a');
+  await s.once();
+  t.match((await s.once(clone.volume())).join(), /another volume wrote catalogue part/);
+
+  await s.write('b');
+  t.strictSame([await outlastKeep(s, s.mount), s.offline('b')], ['', ['b']]);
+  t.strictSame([s.containers().length, (await s.status()).owner?.interim], [2, true]);
+  t.equal((await rebuildIn(s)).status, 0, 'no tip is open');
+
+  await takeover(s);
+  await s.once(clone.volume());
+  t.strictSame([await outlastKeep(s, s.mount), s.containers().length], ['', 1]);
+  t.equal(ownerKeys(s).length, 1);
+});
+
+void t.test('an outdated dump does not dispute the ownership', async (t) => {
+  const s = await archived(POLICY);
+  const dump = loadDump(s.cluster.clone()).mount();
+  await s.write('b');
+  await s.once();
+  const before = keysOf(s);
+  t.match((await s.once(dump.volume())).join(), /another volume wrote catalogue part/);
+  t.strictSame(keysOf(s), before);
 });
 
 void t.test('an agent that is too old for the archive only stages', async (t) => {

@@ -33,6 +33,8 @@ const FIELDS = new RegExp(`^${[COUNT, COUNT, '([0-9a-f]{16}[\\w-]*)', COUNT, COU
 const LAST_PART = 999_999_999_999;
 /** The `process` of a lease that several agents keep up, and of a record without a lease. */
 export const NO_PROCESS = 'none';
+/** The `process` of a record with which another volume of the same identity claims the tenure. */
+export const DISPUTED = 'disputed';
 
 export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inheritedMs'>, PolicyStamp {
   serial: number;
@@ -118,6 +120,12 @@ export function currentRecords(store: PartStore): (OwnerRecord & Replica)[] {
 /** Whether a listed target has a record of the tenure. */
 export function hasRecordOf(store: PartStore, { volume, epoch }: Tenure): boolean {
   return ownerRecords(store).some((record) => record.volume === volume && record.epoch === epoch);
+}
+
+/** The records that dispute a tenure (`keeper/dispute.ts`). */
+export function disputesOf(store: PartStore, { volume, epoch }: Tenure): Replica[] {
+  return ownerRecords(store).filter((record) =>
+    record.process === DISPUTED && record.volume === volume && record.epoch === epoch);
 }
 
 /** A listing without the parts. */
