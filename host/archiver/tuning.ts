@@ -61,6 +61,8 @@ export const DEFAULT_TUNING = {
   thawPollMs: 5 * MINUTE_MS,
   /** How long an agent lets files gather for a container on a sequential target. */
   gatherMs: 10 * MINUTE_MS,
+  /** How long after its last read a file's only copy permits a release without another read. */
+  trustMs: 30 * DAY_MS,
   /** Cold storage classes charge for at least this time. */
   coldKeepMs: 180 * DAY_MS,
 };

@@ -1,6 +1,7 @@
 /**
  * Reads each copy once per `verify` interval of its target. The agents divide the ledgers by their
  * directory. Each copy has the time of its last verification, so a restart repeats no reading.
+ * After a target has moved, all its copies are due at once (`store/moved_targets.ts`).
  * Sequential targets have a pass of their own (`verify_tapes.ts`).
  *
  *   state: arc.verified   {policy,intervals,at:[MS,...]}
@@ -21,6 +22,8 @@ import { isReadable, isRetained, ledgerDirs, ledgersIn, readLedger } from '../st
 import { warnUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
+import type { Moves } from '../store/moved_targets.js';
+import { endMovesIfRead, isUnreadSinceMove, readMoves } from '../store/moved_targets.js';
 import { verifyCopy } from '../store/verify.js';
 import { DAY_MS, POLLS, storedStartMs } from '../tuning.js';
 import { TapePass } from './verify_tapes.js';
@@ -38,18 +41,19 @@ async function readTimes(ctx: Context): Promise<number[]> {
   return ALL_SHARES.map((share) => times[share] ?? 0);
 }
 
-function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
+function dueCopies(ctx: Context, ledger: Ledger | null, moves: Moves): Copy[] {
   return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) => {
     const verifyMs = periodOf(ctx.targets.find(copy.target)?.spec);
-    return isReadable(copy) && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
+    if (!isReadable(copy) || verifyMs === null) return false;
+    return isOlder(copy.verified, ctx.now(), verifyMs) || isUnreadSinceMove(moves, copy);
   });
 }
 
 /** @returns whether each due copy has a verdict */
-async function verifyContainer(ctx: Context, id: bigint): Promise<boolean> {
+async function verifyContainer(ctx: Context, id: bigint, moves: Moves): Promise<boolean> {
   try {
     let isDone = true;
-    for (const copy of dueCopies(ctx, await readLedger(ctx.volume, id))) {
+    for (const copy of dueCopies(ctx, await readLedger(ctx.volume, id), moves)) {
       const verdict = await ctx.targets.unlessStalled(id,
         () => verifyCopy(ctx, id, copy, { isRoutine: true }));
       isDone &&= verdict !== null && verdict !== 'unreachable';
@@ -62,12 +66,12 @@ async function verifyContainer(ctx: Context, id: bigint): Promise<boolean> {
 }
 
 /** @returns the number of containers that could not be verified */
-async function verifyDirectory(ctx: Context, dirNr: number): Promise<number> {
+async function verifyDirectory(ctx: Context, dirNr: number, moves: Moves): Promise<number> {
   let failures = 0;
   for await (const { id, ledger } of walkLedgers(ctx, await ledgersIn(ctx.volume, dirNr))) {
-    if (ledger !== null && dueCopies(ctx, ledger).length === 0) continue;
+    if (ledger !== null && dueCopies(ctx, ledger, moves).length === 0) continue;
     await ctx.checkPolicy();
-    if (!await verifyContainer(ctx, id)) failures++;
+    if (!await verifyContainer(ctx, id, moves)) failures++;
   }
   return failures;
 }
@@ -82,6 +86,7 @@ Promise<number | null> {
     const failures = await new TapePass(ctx, target, verifyMs, agent).runIfDue(shares.length > 0);
     if (failures !== null) sum = (sum ?? 0) + failures;
   }
+  if (sum === 0 && shares.length > 0) await endMovesIfRead(ctx);
   return sum;
 }
 
@@ -98,6 +103,7 @@ async function verifyShares(ctx: Context, shares: readonly number[]): Promise<nu
   // The oldest first, so that frequent restarts starve no share.
   due.sort((a, b) => (before[a] ?? 0) - (before[b] ?? 0));
   const dirs = (await ledgerDirs(ctx.volume)).filter((dirNr) => due.includes(dirNr % SHARES));
+  const moves = await readMoves(ctx);
   const times = new Map<number, number>();
   let [failures, done, savedMs] = [0, 0, ctx.clock.monotonicMs()];
   try {
@@ -105,7 +111,7 @@ async function verifyShares(ctx: Context, shares: readonly number[]): Promise<nu
     for (const share of due) {
       const earlier = failures;
       for (const dirNr of dirs.filter((each) => each % SHARES === share)) {
-        failures += await verifyDirectory(ctx, dirNr);
+        failures += await verifyDirectory(ctx, dirNr, moves);
         reportPass(ctx, 'verify', ++done, dirs.length, periodMs);
       }
       times.set(share, storedStartMs(ctx.tuning, startMs, intervalMs, failures > earlier));

@@ -20,6 +20,8 @@ import { warnUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { liveAgents } from '../store/heartbeat.js';
 import { walkLedgers } from '../store/ledger_walk.js';
+import type { Moves } from '../store/moved_targets.js';
+import { isUnreadSinceMove, readMoves } from '../store/moved_targets.js';
 import type { Medium } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { verifierOn } from '../store/verify.js';
@@ -33,6 +35,7 @@ export class TapePass {
   private done = 0;
   private total = 0;
   private isUnfinished = false;
+  private moves: Moves = new Map();
   private readonly key: StateKey<ValueOf<typeof STATE.tapeVerified>>;
   private readonly startMs: number;
 
@@ -55,6 +58,7 @@ export class TapePass {
     const live = await liveAgents(ctx);
     if (live.some(({ id }) => id === saved.agent && id !== this.agent)) return null;
     await ctx.checkOwner();
+    this.moves = await readMoves(ctx);
     const from = saved.medium;
     await this.claim(from);
     try {
@@ -88,10 +92,14 @@ export class TapePass {
     return isMine;
   }
 
+  private isUnreadFor(copy: Copy, ageMs: number): boolean {
+    return isOlder(copy.verified, this.ctx.now(), ageMs) || isUnreadSinceMove(this.moves, copy);
+  }
+
   private candidatesOf(ledger: Ledger | null): Copy[] {
     return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) =>
       copy.target === this.target.name && isReadable(copy) &&
-      isOlder(copy.verified, this.ctx.now(), RECENT_SHARE * this.verifyMs));
+      this.isUnreadFor(copy, RECENT_SHARE * this.verifyMs));
   }
 
   /** Adds the items `ID` and `ID due`. @returns whether any copy is due */
@@ -101,7 +109,7 @@ export class TapePass {
     for await (const { id, ledger } of walkLedgers(ctx)) {
       const found = ledger ?? await this.guarded(id, () => readLedger(ctx.volume, id));
       for (const copy of this.candidatesOf(found)) {
-        const isDue = isOlder(copy.verified, ctx.now(), this.verifyMs);
+        const isDue = this.isUnreadFor(copy, this.verifyMs);
         await order.add(copy, `${id}${isDue ? ' due' : ''}`);
         isAnyDue ||= isDue;
         this.total += Number(isDue);

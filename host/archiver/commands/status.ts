@@ -5,7 +5,7 @@
  * The cost is linear in what is wrong or pending, not in the size of the volume: files without a
  * copy lie ahead of the copy cursor or below a directory that has just moved, and failed files,
  * conflicts and corrupt containers are found by search. Only a probe of encrypted targets reads all
- * ledgers, for their keys.
+ * ledgers, for their keys, and so does one of a moved target until its copies have been read.
  * A backlog of more than `tuning.statusFiles` is estimated (`status_backlog.ts`).
  * A `StatusReader` remembers the pending files, so polling reads only what has changed since.
  */
@@ -42,6 +42,7 @@ import { LedgerCache, VIEW_PARTS, inspectRow, protectionOf, readFailure }
 import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
+import { countUnread, readMoves } from '../store/moved_targets.js';
 import { filesWithoutData } from '../store/no_data.js';
 import { MINUTE_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
@@ -88,6 +89,8 @@ export interface TargetStatus {
   badCopies: number;
   /** found by the last weekly audit */
   unknownObjects: number;
+  /** Only with a probe, after a move: a minimum of the copies that have not been read since. */
+  unreadCopies?: number;
   /** Only for an encrypted target that was probed. */
   keys?: TargetKeys;
 }
@@ -213,6 +216,7 @@ export class StatusReader {
       ? ctx.tuning.statusContainers : Infinity;
     const { noData: lostFiles, ...containers } = await this.containers(targets, containersMax,
       options.probe === true ? Math.max(FAILED_READ_MAX, examplesMax) : null);
+    if (options.probe === true) await this.addUnread(targets, containersMax);
     const catalogue = await ctx.catalogue.status();
     const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
     let queued = 0;
@@ -248,6 +252,14 @@ export class StatusReader {
         ? await countLostLedgers(ctx, containers.archived.containers > containersMax) : null,
       clockJump: (await readElapsed(ctx)).jump,
     };
+  }
+
+  private async addUnread(targets: readonly TargetStatus[], ledgersMax: number): Promise<void> {
+    const counts = await countUnread(this.ctx, await readMoves(this.ctx), ledgersMax);
+    for (const target of targets) {
+      const count = counts.get(target.name);
+      if (count !== undefined) target.unreadCopies = count;
+    }
   }
 
   /** @returns the copies that the targets lack */

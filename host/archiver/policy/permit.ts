@@ -35,7 +35,7 @@ const VERDICTS = {
   retainedPart: { policy: '--confirm', forget: 'ignore', adopt: '--allow-gaps' },
   /** An object that a target's new location lacks, and all other targets too. */
   movedObject: { policy: '--confirm', forget: 'ignore', adopt: 'ignore' },
-  /** Any object that a target's new location lacks. */
+  /** Any object that a target's new location lacks, or that has not been read there. */
   movedReplica: { policy: 'warn', forget: 'ignore', adopt: 'ignore' },
 } as const satisfies Record<string, Record<ChangeRequest['command'], Verdict>>;
 

@@ -6,6 +6,8 @@
  *   - every target of the file's rule has a confirmed, good copy of them
  *   - the targets have just shown that, and have the file in their catalogue, so that any one of
  *     them can bring it back (`release_evidence.ts`, which has the rule for a trial volume)
+ *   - a doubtful copy has been read, unless a process waits for space or the file is streaming
+ *     (`release_reads.ts`)
  *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
  *     (`stage/conflict.ts`).
  * Blocks that hold no data are freed with them (`prealloc.ts`).
@@ -43,9 +45,9 @@ import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, dataBytesOf, roundUpToBlock } from '../volume/volume.js';
 import { allocatedIn, hidesAllocated, releasePreallocated } from './prealloc.js';
 import type { Objection } from './release_evidence.js';
-import { Evidence } from './release_evidence.js';
+import { Evidence, objectionToUnread } from './release_evidence.js';
 import type { SegmentFilter, Unit } from './release_units.js';
-import { unitsOf } from './release_units.js';
+import { onlineSegments, unitsOf } from './release_units.js';
 
 export type ReleaseResult = { outcome: 'released'; bytes: number } | Objection;
 
@@ -150,6 +152,7 @@ interface Subject extends Scope {
   file: Inode;
   view: FileView;
   record: FileRecord;
+  ledgers: Ledgers;
   /** The file's last change that the catalogue must have. The steps change nothing in its line. */
   seq: bigint;
 }
@@ -203,6 +206,7 @@ class Release {
     const { ctx, stager, subject: { file, record, selection, view: { stat } } } = this;
     const whole = selection === null ? wholeUnit(ctx, this.subject.view, allocatedBytes) : null;
     const early = await this.probe(this.unprobed.splice(0, PROBES_PARALLEL)) ??
+      await this.checkUnread() ??
       await this.compare(whole !== null ? [whole]
         : unitsOf(ctx, stager, file, record, selection?.filter, this.subject.skipsDiffering));
     if (early !== null) return early;
@@ -217,6 +221,16 @@ class Release {
       ctx.stats.counters.releasedFiles += Math.sign(this.freedBytes);
     }
     return { outcome: 'released', bytes: this.freedBytes };
+  }
+
+  private async checkUnread(): Promise<Objection | null> {
+    const { evidence, subject: { file, ledgers, record, selection, view } } = this;
+    if (selection !== null) return null;
+
+    const doubtful = record.segments.filter((segment) =>
+      evidence.unreadOf(view, [segment], ledgers).length > 0);
+    const online = await onlineSegments(file, view.stat, doubtful);
+    return objectionToUnread(evidence.unreadOf(view, online, ledgers));
   }
 
   /** Hashes the units, and runs all steps but the last. */
@@ -375,7 +389,8 @@ export async function releaseOpen(ctx: Context, stager: StageService, file: Inod
   }
   const record = view.record as FileRecord;
   const seq = mayHaveMoved(stager, view) ? await stager.lines.seqOf(file.ino) : view.stat.metaSeq;
-  return new Release(ctx, stager, evidence, { file, view, record, seq, ...scope }).run(bytes);
+  const subject = { file, view, record, ledgers, seq, ...scope };
+  return new Release(ctx, stager, evidence, subject).run(bytes);
 }
 
 /** Marks a file that fails. @param release returns null if the file does not exist */

@@ -6,6 +6,8 @@
  *   - a batch call frees a file only if its inode is still that of the row that was hashed
  *   - whatever fails or differs in a page is left to the open inode, which is judged again and
  *     gets the mark
+ *   - a file whose copy has to be read delays no other file of its list. The read can take
+ *     minutes, so the file is then judged again, with new evidence.
  */
 import { hash } from 'node:crypto';
 import { forEachLimit } from '../../util/async.js';
@@ -27,7 +29,10 @@ import {
   BEING_STAGED, DELETED, RELEASE_PARTS, judge, loadFacts, mayHaveMoved, orMark, releaseOpen,
   wholeUnit,
 } from './release.js';
-import type { Claim, Evidence, Objection } from './release_evidence.js';
+import type { Claim, Objection } from './release_evidence.js';
+import { Evidence, objectionToUnread } from './release_evidence.js';
+import type { Unread } from './release_reads.js';
+import { ReleaseReads } from './release_reads.js';
 import type { Unit } from './release_units.js';
 
 const BEING_WRITTEN: Objection = { outcome: 'unreachable', reason: 'it is being written' };
@@ -51,6 +56,7 @@ interface Small<F> extends Claim {
   file: F;
   row: Row;
   unit: Unit;
+  unread: Unread[];
 }
 
 /** The release of a list of files. */
@@ -122,7 +128,9 @@ class Releases<F extends { ino: bigint }> {
 
     const unit = wholeUnit(this.ctx, view, bytes);
     if (unit === null || unit.length !== row.data?.length) return null;
-    return { ino: row.ino, file, row, view, unit, segments: [unit], seq: row.stat.metaSeq };
+    const segments = [unit];
+    const unread = this.evidence.unreadOf(view, segments, ledgers);
+    return { ino: row.ino, file, row, view, unit, segments, unread, seq: row.stat.metaSeq };
   }
 
   private async loadEvidence(due: readonly Small<F>[]): ReturnType<Evidence['load']> {
@@ -144,7 +152,7 @@ class Releases<F extends { ino: bigint }> {
 
     const matched: Small<F>[] = [];
     for (const small of due) {
-      const objection = evidence.objectionTo(small, facts);
+      const objection = evidence.objectionTo(small, facts) ?? objectionToUnread(small.unread);
       if (objection !== null) this.onDone(small.file, objection);
       else if (hash('sha256', small.row.data as Buffer) === small.unit.sha256) matched.push(small);
       else toOpen.add(small.file);
@@ -181,10 +189,23 @@ class Releases<F extends { ino: bigint }> {
 }
 
 /** Calls `onDone` once for each file, in any order. A file that fails is marked. */
-export function releaseAll<F extends { ino: bigint }>(ctx: Context, stager: StageService,
+export async function releaseAll<F extends { ino: bigint }>(ctx: Context, stager: StageService,
   files: readonly F[], evidence: Evidence, onDone: (file: F, result: ReleaseResult) => void,
   options: ReleaseOptions = {}): Promise<void> {
-  return new Releases(ctx, stager, evidence, onDone, options).run(files);
+  const waiting = new Map<F, readonly Unread[]>();
+  const finishOrWait = (file: F, result: ReleaseResult): void => {
+    if ('unread' in result) waiting.set(file, result.unread);
+    else onDone(file, result);
+  };
+  await new Releases(ctx, stager, evidence, finishOrWait, options).run(files);
+
+  // A result can be sent to another process, which has no use for the copies.
+  const finish = (file: F, result: ReleaseResult): void => {
+    onDone(file, 'unread' in result ? { outcome: result.outcome, reason: result.reason } : result);
+  };
+  for await (const ready of ReleaseReads.of(ctx).readFor(waiting, options.stop)) {
+    await new Releases(ctx, stager, await Evidence.gather(ctx), finish, options).run(ready);
+  }
 }
 
 /** `releaseAll` for a single file. */

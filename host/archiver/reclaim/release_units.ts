@@ -11,7 +11,7 @@ import { PieceHasher, groupAdjacent, runOf, storedPieces } from '../state/piece_
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
-import type { Extent, Inode } from '../volume/volume.js';
+import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { roundUpToBlock } from '../volume/volume.js';
 
 export type SegmentFilter = (segment: Segment) => boolean;
@@ -29,6 +29,18 @@ function bytesIn(extents: readonly Extent[], { offset, length }: Segment,
   ...states: Extent['state'][]): number {
   return totalLength(states.flatMap((state) =>
     clip(extents, state, { offset, length: roundUpToBlock(length) })));
+}
+
+/** Those of a file's segments that have online data. */
+export async function onlineSegments(file: Inode, { offlineBlocks }: InodeStat,
+  segments: readonly Segment[]): Promise<readonly Segment[]> {
+  if (offlineBlocks === 0) return segments;
+
+  const online: Segment[] = [];
+  for (const segment of segments) {
+    if (bytesIn(await file.extents(segment), segment, 'online') > 0) online.push(segment);
+  }
+  return online;
 }
 
 function unitOf(extents: readonly Extent[], segment: Segment): Unit {

@@ -223,6 +223,12 @@ export const STATE = {
       + 'interval `verifyMs`; the `agent` and `medium` of an unfinished one',
     ifLost: gone('the ledgers are searched for copies that are due'),
   }),
+  moved: stateKey('arc.moved', {
+    decode: advisory(object({ targets: list(tuple(textOf, countOf)) })),
+    meaning: 'the name and time of the `targets` that have moved, until all their copies have been '
+      + 'read at the new location',
+    ifLost: gone('those copies count as read, and wait for their periodic verification'),
+  }),
   online: stateKeys('arc.online.SHARE', {
     decode: object({ started: optional(countOf), ino: optional(countOf) }),
     meaning: 'when `verify_online` has `started` on that share, and its next `ino`, which is null '

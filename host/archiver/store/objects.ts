@@ -150,15 +150,19 @@ AsyncGenerator<Uint8Array, Encoding | undefined> {
 
 /**
  * Reads an object; compares only the size of a cold one, or with `sizeOnly`. Needs no key.
+ * @param onChunk can end the read by throwing
  * @returns whether it was read
  */
 export async function checkObject(target: HeldTarget, key: string, expected: Expected,
-  sizeOnly: boolean, gmacCheck?: GmacCheck): Promise<boolean> {
+  sizeOnly: boolean, gmacCheck?: GmacCheck, onChunk?: () => void): Promise<boolean> {
   const [o, stored] = [{ target: target.name, key }, storedOf(expected)];
   if (!sizeOnly) {
     try {
       const chunks = compared(target.pipeline, o, target.io.get(key), stored, gmacCheck);
-      for await (const chunk of chunks) recycle(chunk);
+      for await (const chunk of chunks) {
+        recycle(chunk);
+        onChunk?.();
+      }
       return true;
     } catch (e) {
       // A lifecycle rule of the bucket can move an object to a cold class.

@@ -21,6 +21,8 @@ import type { ObjectEntry } from '../targets/target.js';
 import { UnavailableError, failureOf, unlessMissing } from '../targets/target.js';
 import { resolveAssumedHash } from './assumed_hash.js';
 import type { Context } from './context.js';
+import { endMovesIfRead, hasMovedSinceOpen, isUnreadSinceMove, readMoves }
+  from './moved_targets.js';
 import type { Health } from './objects.js';
 import { checkObject, copyErrorOf, isBadObject, markBad, updateCopy } from './objects.js';
 import { isInVerifySample } from './sampling.js';
@@ -34,6 +36,10 @@ interface VerifyOptions {
   /** Compare only the size, unless the copy is in doubt or in its target's sample. */
   isRoutine?: boolean;
   onUnavailable?: () => void;
+  /** Can end the read by throwing. */
+  onChunk?: () => void;
+  /** A good result is not recorded. */
+  keepsLedger?: boolean;
 }
 
 /**
@@ -83,6 +89,7 @@ Promise<void> {
       }
     });
   });
+  await endMovesIfRead(ctx);
 }
 
 /** `verifyCopy` for the copies on one medium. It stops asking for one that is absent. */
@@ -97,12 +104,14 @@ export function verifierOn(ctx: Context, { name, target }: Medium, options: Veri
 
 /** Reads a copy and records the result. A bad mark is removed when the copy reads correctly. */
 export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
-  { isRoutine = false, onUnavailable }: VerifyOptions = {}): Promise<Health> {
+  { isRoutine = false, onUnavailable, onChunk, keepsLedger = false }: VerifyOptions = {}):
+Promise<Health> {
   const target = ctx.targets.get(copy.target);
   if (!target.isWorthTrying('read')) return 'unreachable';
   const startMs = ctx.now();
   const skipsRead = isRoutine && isReadable(copy) && copy.failing === undefined &&
-    !isInVerifySample(target.spec, copy, startMs);
+    !isInVerifySample(target.spec, copy, startMs) &&
+    !isUnreadSinceMove(await readMoves(ctx), copy);
   let wasRead: boolean;
   try {
     wasRead = await target.withSlot(async (held) => {
@@ -114,7 +123,8 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
           return copy;
         });
       }
-      const isWarm = await checkObject(held, copy.key, copy, sizeOnly || copy.assumed === true);
+      const isWarm = await checkObject(held, copy.key, copy, sizeOnly || copy.assumed === true,
+        undefined, onChunk);
       // The size of an object on tape comes from a disk, and does not show that the drive works.
       if (!skipsRead) held.succeeded('read');
       return isWarm;
@@ -133,6 +143,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
   // The size of a cold object does not refute the wrong bytes that a reader has seen.
   if (!wasRead && !isReadable(copy)) return 'bad';
   if (wasRead) ctx.stats.counters.verifiedBytes += storedOf(copy).size;
+  if (keepsLedger || await hasMovedSinceOpen(ctx, copy.target)) return 'good';
   // A lifecycle rule can move an object to a cold class, and back.
   await updateCopy(ctx, id, copy, skipsRead ? { verified: startMs }
     : { verified: ctx.now(), cold: !wasRead, failing: undefined });

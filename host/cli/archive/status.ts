@@ -32,6 +32,9 @@ function targetProblems(t: TargetStatus): string[] {
       : [`target ${t.name}: ${counted(t.badCopies, 'bad copy', 'bad copies')}`],
     ...t.missingCopies === 0 ? [] : [`target ${t.name} lacks a good copy of ${
       counted(t.missingCopies, 'container')} (${bytesText(t.missingBytes)})`],
+    ...t.unreadCopies === undefined ? [] : [`target ${t.name} has moved, and has at least ${
+      counted(t.unreadCopies, 'unread copy', 'unread copies')}: keep the old storage until the `
+      + `agents or 'scoutfs archive verify ${t.name}' have read everything`],
     ...t.unknownObjects === 0 ? [] : [`target ${t.name} has ${counted(t.unknownObjects, 'object')
     } that this volume does not know: list them with 'scoutfs archive verify'`],
   ];

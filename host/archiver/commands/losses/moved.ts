@@ -1,6 +1,7 @@
 /**
  * Checks the new location of a target before a policy names it, while the old one still exists.
- * A copy that was made while the agents ran lacks their latest objects.
+ * A copy that was made while the agents ran lacks their latest objects. Only names and sizes are
+ * compared here; `store/moved_targets.ts` has the contents read later.
  *
  * Invariant: nothing is marked here, because the ledgers still describe the old location. The
  * audit that follows every change of the policy does that.
@@ -11,8 +12,6 @@ import { Inventory } from '../../catalogue/inventory.js';
 import { PartStore } from '../../catalogue/part_store.js';
 import { usableCopies } from '../../keeper/needed_versions.js';
 import type { Loss } from '../../policy/permit.js';
-import type { TargetSpec } from '../../policy/policy.js';
-import { locationOf } from '../../policy/policy.js';
 import type { PooledTarget, TargetPool } from '../../pool/target_pool.js';
 import type { Copy } from '../../state/ledger.js';
 import { isRetained, readLedger, storedOf } from '../../state/ledger.js';
@@ -21,6 +20,7 @@ import { ignoreUnlessFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import { isLost } from '../../store/mender.js';
+import { movedSpecs } from '../../store/moved_targets.js';
 import { probeCopy } from '../../store/objects.js';
 import { unlessMissing } from '../../targets/target.js';
 import type { Evidence } from './evidence.js';
@@ -128,15 +128,9 @@ AsyncGenerator<Loss> {
   };
 }
 
-function movedSpecs({ ctx, next }: Evidence): TargetSpec[] {
-  return next.targets.filter((spec) =>
-    locationOf(spec) !== locationOf(ctx.targets.find(spec.name)?.spec ?? spec));
-}
-
 /** Reports what a lost ledger or a failed listing hides from `lostInMove`. */
-export async function* unknownInMove(evidence: Evidence): AsyncGenerator<Loss> {
-  const { ctx } = evidence;
-  const specs = movedSpecs(evidence);
+export async function* unknownInMove({ ctx, next }: Evidence): AsyncGenerator<Loss> {
+  const specs = movedSpecs(ctx, next);
   if (specs.length === 0) return;
 
   using moved = ctx.openTargets(specs);
@@ -156,9 +150,8 @@ export async function* unknownInMove(evidence: Evidence): AsyncGenerator<Loss> {
   }
 }
 
-export async function* lostInMove(evidence: Evidence): AsyncGenerator<Loss> {
-  const { ctx, next } = evidence;
-  const specs = movedSpecs(evidence);
+export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss> {
+  const specs = movedSpecs(ctx, next);
   if (specs.length === 0) return;
 
   const staying = next.targets.filter((spec) => !specs.includes(spec)).map(({ name }) => name);
@@ -182,6 +175,15 @@ export async function* lostInMove(evidence: Evidence): AsyncGenerator<Loss> {
       kind: 'movedReplica',
       what: `the new location of target ${name} lacks ${counted(count, 'object')}`,
       advice: "keep the old one until 'scoutfs archive run --once' succeeds",
+    };
+  }
+
+  for (const { name } of specs) {
+    yield {
+      kind: 'movedReplica',
+      what: `the copies at the new location of target ${name} have not been read yet`,
+      advice: `keep the old storage until 'scoutfs archive verify ${name}' succeeds, or until the `
+        + "agents have read them and 'scoutfs archive status' shows no problem",
     };
   }
 }

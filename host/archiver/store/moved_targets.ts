@@ -1,0 +1,87 @@
+/**
+ * Tracks the copies that nobody has read since their target got a new location. `policy` compares
+ * only names and sizes there, because reading everything can take weeks.
+ *
+ * Invariants
+ *   - the time of a move is stored before its policy, and stays until every copy has been read
+ *   - a read at a former location does not count
+ */
+import { parsePolicy } from '../policy/parser.js';
+import type { Policy, TargetSpec } from '../policy/policy.js';
+import { locationOf } from '../policy/policy.js';
+import { STATE } from '../state/keys.js';
+import type { Copy } from '../state/ledger.js';
+import { isReadable, isRetained } from '../state/ledger.js';
+import type { Context } from './context.js';
+import { walkLedgers } from './ledger_walk.js';
+
+/** The time of the last move, by target. */
+export type Moves = ReadonlyMap<string, number>;
+
+export async function readMoves({ state }: Context): Promise<Moves> {
+  return new Map((await state.get(STATE.moved))?.targets);
+}
+
+export function isUnreadSinceMove(moves: Moves, { target, verified }: Copy): boolean {
+  return verified < (moves.get(target) ?? 0);
+}
+
+/** The targets to which `next` gives another location. */
+export function movedSpecs({ targets }: Context, next: Policy): TargetSpec[] {
+  return next.targets.filter((spec) =>
+    locationOf(spec) !== locationOf(targets.find(spec.name)?.spec ?? spec));
+}
+
+/** Call it just before storing `next`. It makes the verification of moved targets due. */
+export async function recordMoves(ctx: Context, next: Policy): Promise<void> {
+  const specs = movedSpecs(ctx, next);
+  if (specs.length === 0) return;
+
+  const moves = new Map(await readMoves(ctx));
+  for (const { name } of specs) {
+    moves.set(name, ctx.now());
+    await ctx.state.remove(STATE.tapeVerified.of(name));
+  }
+  await ctx.state.set(STATE.moved, { targets: [...moves] });
+  await ctx.state.remove(STATE.verified);
+}
+
+/** Whether a target has moved since `ctx` was opened. `archive verify` can run for days. */
+export async function hasMovedSinceOpen(ctx: Context, name: string): Promise<boolean> {
+  const text = await ctx.state.policyText();
+  if (text === ctx.policyText) return false;
+
+  const stored = parsePolicy(Buffer.from(text), 'the stored policy');
+  return movedSpecs(ctx, stored).some((spec) => spec.name === name);
+}
+
+/**
+ * Counts the unread copies by target.
+ * @param ledgersMax the count ends after so many ledgers, but not before it has found a copy
+ */
+export async function countUnread(ctx: Context, moves: Moves, ledgersMax: number):
+Promise<Map<string, number>> {
+  const counts = new Map<string, number>();
+  if (moves.size === 0) return counts;
+
+  let ledgers = 0;
+  for await (const { ledger } of walkLedgers(ctx)) {
+    const copies = ledger !== null && isRetained(ledger) ? ledger.copies.filter(isReadable) : [];
+    for (const copy of copies) {
+      if (!isUnreadSinceMove(moves, copy) || ctx.targets.find(copy.target) === undefined) continue;
+      counts.set(copy.target, (counts.get(copy.target) ?? 0) + 1);
+    }
+    ledgers++;
+    if (ledgers >= ledgersMax && counts.size > 0) break;
+  }
+  return counts;
+}
+
+/** Call it after a verification. It spares `status` the walk over all ledgers. */
+export async function endMovesIfRead(ctx: Context): Promise<void> {
+  const moves = await readMoves(ctx);
+  if (moves.size === 0 || (await countUnread(ctx, moves, 0)).size > 0) return;
+
+  const hasNewMove = [...await readMoves(ctx)].some(([name, atMs]) => moves.get(name) !== atMs);
+  if (!hasNewMove) await ctx.state.remove(STATE.moved);
+}
