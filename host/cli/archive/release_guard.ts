@@ -1,16 +1,18 @@
 /**
  * Keeps `scoutfs release` from freeing the only copy of a file on a volume that `scoutfs archive`
- * manages. It judges a file as `archive ls` does: by its record, and for root also by the ledgers.
- * If only buckets have copies, root reads their lifecycle rules. One that fails prevents nothing.
+ * manages. It judges a file by its record, and for root also by the ledgers and by the objects on
+ * the targets (`archiver/commands/release_check.ts`).
  */
 import { lstat, readlink } from 'node:fs/promises';
+import { effectsOf } from '../../admin/archive/effects.js';
 import { NO_TARGETS } from '../../admin/operations/no_targets.js';
 import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
-import type { Context, Inode } from '../../archiver.js';
+import type { Inode } from '../../archiver.js';
 import {
-  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, expiryProblems, inspect,
-  protectionOf, readConflict, readPins, readRecords, recordName, whyPinned,
+  Context, LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect,
+  openSubtreeVolume, protectionOf, readConflict, readPins, readRecords, recordName, whyNoObject,
+  whyPinned,
 } from '../../archiver.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
@@ -21,6 +23,11 @@ import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { userView } from './ls.js';
 import { isRoot, messageOf, withArchive } from './session.js';
+
+interface Range {
+  offset: number;
+  length: number;
+}
 
 /** The caller keeps `file` open, and closes it. */
 function inodeOf(file: ArchiveFile): Promise<Inode> {
@@ -61,43 +68,56 @@ async function whyNoRecord(file: Inode): Promise<string | null> {
     ? 'its contents differ from its archive copy' : null;
 }
 
-async function whyAllExpire(ctx: Context, names: readonly string[]): Promise<string | null> {
-  const targets = names.map((name) => ctx.targets.get(name));
-  if (targets.some(({ spec }) => spec.kind !== 's3')) return null;
-
-  const problems = await Promise.all(targets.map((target) => expiryProblems(ctx, target)));
-  const isExpiring = problems.every(([problem]) => problem?.kind === 'unavailable');
-  return isExpiring ? problems[0]?.[0]?.message ?? null : null;
+async function hasNoData(file: Inode): Promise<boolean> {
+  const { size, onlineBlocks, offlineBlocks } = await file.stat();
+  return size === 0 || (onlineBlocks === 0 && offlineBlocks > 0);
 }
 
-async function whyNoCopy(args: Args, io: CommandIo, root: string | null, file: Inode):
+async function whyUnprotected(ctx: Context, file: Inode, range: Range): Promise<string | null> {
+  if (ctx.policy.targets.length === 0) return null;
+  const why = await whyNoRecord(file);
+  const view = why === null ? await inspect(ctx, file) : null;
+  if (view === null) return why;
+
+  const { unusable, failingIn } = await protectionOf(ctx, view, new LedgerCache(ctx));
+  return failingIn === undefined ? unusable ?? await whyNoObject(ctx, file, view, range)
+    : `container ${failingIn} failed its last read ('scoutfs archive verify' reads it again)`;
+}
+
+async function whyNoCopy(args: Args, io: CommandIo, root: string, file: Inode, range: Range):
 Promise<string | null> {
-  // Without the root directory, as in a container, only a record shows that there is an archive.
-  if (root === null) return (await readRecords(file)).length === 0 ? null : whyNoRecord(file);
   const stateIno = await stateInoOf(root);
-  if (stateIno === null) return null;
-  const { size, onlineBlocks, offlineBlocks } = await file.stat();
-  if (size === 0 || (onlineBlocks === 0 && offlineBlocks > 0)) return null;
+  if (stateIno === null || await hasNoData(file)) return null;
   if (!isRoot()) {
     return await hasNoTargets(root, stateIno).catch(() => false) ? null : whyNoRecord(file);
   }
-  return withArchive(args, io, async (ctx) => {
-    if (ctx.policy.targets.length === 0) return null;
-    const why = await whyNoRecord(file);
-    const view = why === null ? await inspect(ctx, file) : null;
-    if (view === null) return why;
-    const { unusable, failingIn, present } = await protectionOf(ctx, view, new LedgerCache(ctx));
-    return failingIn === undefined ? unusable ?? await whyAllExpire(ctx, present)
-      : `container ${failingIn} failed its last read ('scoutfs archive verify' reads it again)`;
-  }, { path: root, mode: 'probe' });
+  return withArchive(args, io, (ctx) => whyUnprotected(ctx, file, range),
+    { path: root, mode: 'probe' });
+}
+
+/** `whyNoCopy` where the volume's root is not mounted, as in a container. */
+async function whyNoCopyInSubtree(io: CommandIo, mountPoint: string, file: Inode, range: Range):
+Promise<string | null> {
+  // The mount can be of a single file.
+  await using volume = isRoot() ? await openSubtreeVolume(mountPoint).catch(() => null) : null;
+  if (volume === null || await volume.lookUp(ROOT_INO, Buffer.from(STATE_DIR)) === undefined) {
+    // Only a record shows that there is an archive: the volume may have another manager.
+    return (await readRecords(file)).length === 0 ? null : whyNoRecord(file);
+  }
+
+  await using state = await volume.openPath(STATE_DIR);
+  if (state?.posix.type !== 'directory' || state.posix.uid !== 0) return null;
+  if (await hasNoData(file)) return null;
+  await using ctx = await Context.open(effectsOf(volume, io), { mode: 'probe' });
+  return await whyUnprotected(ctx, file, range);
 }
 
 /**
  * A later write changes the data version, so the ioctl then fails.
  * @throws EPERM if the volume is managed and the file is pinned, or not known to have a copy
  */
-export async function checkHasCopy(args: Args, io: CommandIo, path: string, file: ArchiveFile):
-Promise<void> {
+export async function checkHasCopy(args: Args, io: CommandIo, path: string, file: ArchiveFile,
+  range: Range): Promise<void> {
   const stats = await file.inode();
   const mount = mountOf(await readlink(`/proc/self/fd/${file.fd}`), mountTable());
   // The ioctl reports these errors.
@@ -105,9 +125,11 @@ Promise<void> {
   const inode = await inodeOf(file);
   const pinned = whyPinned(await readPins(inode), nowMs(io.env.clock));
   if (pinned !== null) throw errnoError('EPERM', `'${printable(path)}': not released: ${pinned}`);
-  const why = await whyNoCopy(args, io, await rootOf(mount, stats.dev), inode)
-    .catch((e: unknown) => (asScoutfsError(e).code === NOT_INITIALIZED ? null
-      : `its archive copies cannot be checked (${messageOf(e)})`));
+  const root = await rootOf(mount, stats.dev);
+  const check = root === null ? whyNoCopyInSubtree(io, mount.dir, inode, range)
+    : whyNoCopy(args, io, root, inode, range);
+  const why = await check.catch((e: unknown) => (asScoutfsError(e).code === NOT_INITIALIZED ? null
+    : `its archive copies cannot be checked (${messageOf(e)})`));
   if (why === null) return;
   throw errnoError('EPERM', `'${printable(path)}': not released: ${printable(why)}; run `
     + `'scoutfs archive copy ${shellWord(path)}' as root first, or use --force if the data is `

@@ -65,7 +65,8 @@ export const releaseCommand: CommandSpec = {
     const path = args.positional(0);
     await using file = await (args.flag('force') ? openFile(path, 'manage')
       : openUnlessRunning(path));
-    if (!args.flag('force')) await checkHasCopy(args, io, path, file);
+    const range = { offset: Number(offset), length: given === 0n ? Infinity : Number(given) };
+    if (!args.flag('force')) await checkHasCopy(args, io, path, file, range);
     const length = given === 0n ? ((await file.inode()).size + BLOCK - 1n) / BLOCK * BLOCK : given;
     await explain('release ioctl failed', () => file.release({ dataVersion, offset, length }));
     io.result({ offset, length, data_version: dataVersion });

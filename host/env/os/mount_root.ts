@@ -166,6 +166,12 @@ export async function findMountRoot(path: string): Promise<MountRoot> {
   }
 }
 
+/** For a bind mount of a subdirectory. `resolve` then gives paths below that subdirectory. */
+export async function openSubtreeRoot(dir: string): Promise<MountRoot> {
+  const { dev } = await stat(dir);
+  return new MountRoot(dir, dev, await fs.promises.open(encodePath(dir), fs.constants.O_DIRECTORY));
+}
+
 async function openClone(dir: string): Promise<fs.promises.FileHandle> {
   let clone: number;
   try {

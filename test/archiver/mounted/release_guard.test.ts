@@ -1,8 +1,9 @@
 /**
- * `scoutfs release` on a managed volume frees a file's only copy only with --force.
+ * `scoutfs release` on a managed volume frees a file's last good data only with --force.
  */
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
+import { dirname } from 'node:path';
 import t from 'tap';
 import { openFile } from '../../../host/index.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
@@ -50,6 +51,22 @@ void t.test('scoutfs release', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS },
   try {
     create('sub/file');
     t.match(await release(OWNER, rig.path('bound/file')), NO_COPY, 'through a bind mount');
+
+    // As in a container, only the subdirectory is mounted.
+    const inSubtree = (): string => {
+      const version = rig.must('stat', '-s', 'data_version', rig.file('sub/file')).trim();
+      const { status, stderr } = spawnSync('unshare', ['-m', 'sh', '-ec',
+        'umount -i -l -c "$0"; exec "$@"', dirname(rig.file('sub')), process.execPath,
+        rig.program, 'release', '-V', version, rig.path('bound/file')],
+      { env: rig.env, encoding: 'utf8' });
+      return `${rig.isOffline('sub/file') ? 'released' : 'kept'}, status ${status}: ${stderr}`;
+    };
+    t.match(inSubtree(), NO_COPY, 'without a mount of the root');
+    rig.mustArchive('copy', rig.file('sub/file'));
+    for (const path of rig.containersWith('near', 'sub/file\n')) fs.rmSync(path);
+    t.match(inSubtree(), /^kept, status 1: .*has no good copy/s);
+    rig.mustArchive('copy', rig.file('sub/file'));
+    t.equal(inSubtree(), RELEASED);
   } finally {
     rig.sh('umount -i -l ../bound');
   }
@@ -58,4 +75,13 @@ void t.test('scoutfs release', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS },
   for (const path of rig.containersWith('near', 'corrupt\n')) fs.truncateSync(path, 1024);
   rig.archive('verify');
   t.match(await release(0, rig.file('corrupt')), /^kept, status 1: .*has no good copy/);
+
+  rig.mustArchive('copy', create('missing'));
+  for (const path of rig.containersWith('near', 'missing\n')) fs.rmSync(path);
+  t.match(await release(0, rig.file('missing')), /^kept, status 1: .*has no good copy.*--force/s);
+  rig.mustArchive('copy', rig.file('missing'));
+  fs.renameSync(rig.path('near'), rig.path('unmounted'));
+  t.match(await release(0, rig.file('missing')), /^kept, status 1: .*target near.*--force/s);
+  fs.renameSync(rig.path('unmounted'), rig.path('near'));
+  t.equal(await release(0, rig.file('missing')), RELEASED, 'the advice works');
 });
