@@ -43,6 +43,8 @@ export class MemoryTarget implements Target {
   corruptGets = false;
   /** While set, a lifecycle rule `r1` is announced for this time. */
   expiresMs: number | null = null;
+  /** While set, the lifecycle rules cannot be read. */
+  lifecycleDenial: string | null = null;
   capacityBytes = Infinity;
   /** The size of the chunks that `get` delivers. */
   chunkBytes = 64 * 1024;

@@ -6,7 +6,7 @@ import t from 'tap';
 import { examineArchive } from '../../host/admin/recover/archive.js';
 import type { Kit } from '../../host/admin/kit/kit_format.js';
 import { Monitor } from '../../host/archiver/commands/monitor.js';
-import { checkPolicyChange, forgetTarget, testNewTargets }
+import { checkPolicyChange, forgetTarget, initArchive, readPolicy, testNewTargets }
   from '../../host/archiver/commands/setup.js';
 import { expiryProblems } from '../../host/archiver/commands/status_objects.js';
 import { resultOf } from '../../host/archiver/commands/user_release.js';
@@ -72,6 +72,51 @@ void t.test('an expiring copy does not replace another target', async (t) => {
 
   s.near.expiresMs = null;
   await t.resolves(s.setPolicy(ONE + AT_ONCE));
+});
+
+void t.test('a new bucket is refused if a rule expires objects, or may do so unseen', async (t) => {
+  const denied = /target far: .*HTTP 403.*s3:GetLifecycleConfiguration.*--no-lifecycle-rules/;
+  const accept = { noLifecycleRules: true };
+  const blank = new Scene(false);
+  const init = (o = {}): Promise<string> =>
+    blank.clock.until(initArchive(blank.effects(), readPolicy(Buffer.from(TWO), 'policy'), o));
+  const running = await archived(ONE + ON_DEMAND);
+
+  for (const s of [blank, running]) s.far.expiresMs = EXPIRES_MS;
+  await t.rejects(init(accept), RULE);
+  await t.rejects(running.setPolicy(TWO), RULE);
+
+  for (const s of [blank, running]) {
+    s.far.expiresMs = null;
+    s.far.lifecycleDenial = 'HTTP 403';
+  }
+  await t.rejects(init(), denied);
+  await t.rejects(running.setPolicy(TWO, true), denied);
+  t.strictSame([blank.near, blank.far, running.far].map(({ objects }) => objects.size), [0, 0, 0]);
+
+  await t.resolves(init(accept));
+  await t.rejects(blank.setPolicy(TWO.replace('/f}', '/moved}')), denied);
+  const added = readPolicy(Buffer.from(TWO), 'policy').policy.targets.slice(1);
+  await t.resolves(running.with((ctx) => checkPolicyChange(ctx, TWO, added, accept)));
+});
+
+void t.test('unreadable rules stop nothing at a running site, and doctor has a note', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.lifecycleDenial = 'HTTP 403';
+  await s.setPolicy(`${ONE + ON_DEMAND}keep: 400d\n`);
+  t.equal((await release(s, 'a')).outcome, 'released');
+  t.strictSame(problemsOf(await s.status()), []);
+
+  let report = '';
+  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+  monitor.start();
+  t.teardown(() => monitor.end());
+  await s.clock.advance(MINUTE_MS);
+  t.equal(parseReport(report).targets[0]?.hidesLifecycle, true);
+
+  const { findings } = await check(withTarget({ hidesLifecycle: true }));
+  t.match(findings.filter((finding) => finding.check === 'archive storage'),
+    [{ level: 'note', text: /lifecycle rules .* cannot be read/ }]);
 });
 
 void t.test('releases continue once the rule no longer needs the expiring target', async (t) => {

@@ -1,8 +1,12 @@
 /** Servers that ignore lock headers, refuse a class or a tier, or are slow to connect to. */
+import { spawnSync } from 'node:child_process';
 import dns from 'node:dns';
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import type { AddressInfo } from 'node:net';
+import { join } from 'node:path';
+import { createServer as createTlsServer } from 'node:tls';
 import t from 'tap';
 import { collect, isRefusal } from '../../host/archiver/targets/target.js';
 import { DAY_MS } from '../../host/archiver/tuning.js';
@@ -12,7 +16,7 @@ import { outcome, targetOf, toArray } from './conformance.js';
 import { LockedBucket } from './locked_bucket.js';
 import type { MockReply } from './mock_s3.js';
 import { errorReply } from './mock_s3.js';
-import { LARGE, setup } from './s3_rig.js';
+import { KEYS, LARGE, dir, noOpenssl, open, setup } from './s3_rig.js';
 
 const BODY = Buffer.from('data');
 const DENIED = errorReply(403, 'AccessDenied');
@@ -151,7 +155,7 @@ t.test('lifecycle rules that only one source shows', async (t) => {
   };
   const [denied, nothing] = [errorReply(403, 'AccessDenied'), /^none/];
   const transition = '<Transition><Days>1</Days><StorageClass>GLACIER</StorageClass></Transition>';
-  const harmless = rules(transition
+  const harmless = rules(`<Filter><Prefix>p/c/</Prefix></Filter>${transition}`
     + '<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>'
     + '</AbortIncompleteMultipartUpload><NoncurrentVersionExpiration>'
     + '<NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>');
@@ -194,6 +198,38 @@ t.test('an outage of the key service is retried, and is a fault of the target', 
     t.equal(await collect(target.get('c/1')).catch(isRefusal), isOfTarget, code);
     t.ok(s3.count('GetObject') > before + 1);
   }
+});
+
+t.test('a 404 for a listed object is a refusal', async (t) => {
+  const { s3, target } = await setup(t);
+  const longest = `n/${'x'.repeat(198)}`;
+  for (const key of ['c/12', 'n/12']) await target.put(key, [BODY]);
+  s3.fault = ({ key }, serve) => (key === '' ? serve() : errorReply(404, 'NoSuchKey'));
+
+  for (const [key, expected] of [['c/12', /^refused: .*key service/], ['n/12', /^refused/],
+    ['c/1', /^missing/], ['c/13', /^missing/], [longest, /^missing/]] as const) {
+    t.match(await outcome(target.stat(key)), expected, key);
+    t.match(await outcome(target.thaw(key)), expected, key);
+    t.match(await outcome(collect(target.get(key))), expected, key);
+    t.match(await outcome(collect(target.get(key, { offset: 1, length: 1 }))), expected, key);
+  }
+
+  s3.fault = ({ key }) => (key === '' ? DENIED : errorReply(404, 'NoSuchKey'));
+  t.match(await outcome(target.stat('c/13')), /^refused/, 'without a listing, nothing is missing');
+});
+
+t.test('a certificate with a 1024-bit key has a remedy', { skip: noOpenssl }, async (t) => {
+  const [key, cert] = [join(dir, 'weak.key'), join(dir, 'weak.crt')];
+  spawnSync('openssl', ['req', '-x509', '-newkey', 'rsa:1024', '-nodes', '-subj', '/CN=localhost',
+    '-keyout', key, '-out', cert]);
+  const server = createTlsServer(
+    { key: readFileSync(key), cert: readFileSync(cert), ciphers: 'DEFAULT@SECLEVEL=0' });
+  t.teardown(() => { server.close(); });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+
+  const url = `https://127.0.0.1:${(server.address() as AddressInfo).port}/bucket`;
+  const target = open(t, `{s3: "${url}", keys: ${KEYS}, ca: ${cert}}`);
+  t.match(await outcome(target.stat('c/1')), /^refused: .*key too weak.* 2048 bits/);
 });
 
 t.test('a bucket in the host name, with path addressing', async (t) => {

@@ -85,8 +85,12 @@ t.test('a target that returns keeps its form, and its lost copies do not count',
 t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
   passes(t, String.raw`${S3}
     keys OLD ' a/'; keys OTHER ' b/'
-    setup 3 --meta /dev/meta --data /dev/data --target $URL/a --s3-keys OLD $DIR
-    setup 3 --target $URL/b --s3-keys OTHER --encrypt $DIR
+    # A key for one prefix cannot read the bucket's lifecycle rules.
+    FIRST="--meta /dev/meta --data /dev/data --target $URL/a --s3-keys OLD $DIR"
+    setup 1 $FIRST; says 'cannot read .* lifecycle rules.*--no-lifecycle-rules'; fails test -s uploads
+    setup 3 $FIRST --no-lifecycle-rules
+    setup 1 --target $URL/b --s3-keys OTHER --encrypt $DIR; says 'lifecycle rules'
+    setup 3 --target $URL/b --s3-keys OTHER --encrypt --no-lifecycle-rules $DIR
     [ $(grep -c AGE-SECRET-KEY-1 $KIT) = 2 ]
     scoutfs archive run -p $DIR &>agent.log &
     sha256sum $CONFIG/*.keys $KIT >sums
@@ -105,7 +109,7 @@ t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
     rm grants/OLD; : >requests
     echo text >$DIR/f; scoutfs archive copy $DIR/f; scoutfs archive release $DIR/f
     [ "$(timeout 60 cat $DIR/f)" = text ]; grep 'NEW GetObject a/c/' requests
-    # A key for one prefix cannot read the bucket's lifecycle rules, and does not have to.
+    # A bucket that is in use needs no readable lifecycle rules.
     fails grep -P 'denied \w+ (?!GetBucketLifecycle)' requests
 
     # A run that was killed before it updated the kit.

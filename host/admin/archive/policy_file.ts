@@ -3,7 +3,8 @@
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
-import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
+import type { LocationOptions, MountedVolume, Policy, PolicyFile, TargetSpec }
+  from '../../archiver.js';
 import {
   MARKER_KEY, POLICY_BYTES_MAX, State, checkPolicySize, keyFileWarnings, parsePolicy,
   policyWarnings, readOrigin, readPolicy, unmaintainedLimits, withoutRevisionLine,
@@ -18,11 +19,20 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
+import type { Args } from '../args.js';
 import type { ToolIo } from '../io.js';
 import { isKit } from '../kit/kit_format.js';
 import { checkFoldersRespond } from './hung_folders.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
+
+/** The option of the commands that can give an archive a new bucket. */
+export const NO_LIFECYCLE_RULES = { long: 'no-lifecycle-rules',
+  description: 'Accept a new bucket whose lifecycle rules are unreadable; none may expire objects' };
+
+export function locationOptionsOf(args: Args): LocationOptions {
+  return { noLifecycleRules: args.flag(NO_LIFECYCLE_RULES.long) };
+}
 
 /** `-` is standard input. @throws with line and column */
 export function readPolicyFile(path: string): PolicyFile {

@@ -1,7 +1,7 @@
 /**
  * Creates an archive: tests the targets, marks them as this archive's, and stores the policy.
  */
-import type { PolicyFile } from '../../archiver.js';
+import type { LocationOptions, PolicyFile } from '../../archiver.js';
 import { checkUninitialized, checksumWarnings, initArchive } from '../../archiver.js';
 import type { ArchiveHost } from './host.js';
 import { publishingTargets } from './no_targets.js';
@@ -12,14 +12,16 @@ export interface Initialized {
   warnings: string[];
 }
 
-export async function initVolume(host: ArchiveHost, file: PolicyFile): Promise<Initialized> {
+export async function initVolume(host: ArchiveHost, file: PolicyFile, o: LocationOptions = {}):
+Promise<Initialized> {
   const { targets } = file.policy;
   const effects = host.effects();
   await checkUninitialized(effects);
   const warnings = await host.checkPolicy(file);
 
   host.createFolders(targets);
-  const archiveId = await publishingTargets(host.volume, targets, () => initArchive(effects, file));
+  const archiveId =
+    await publishingTargets(host.volume, targets, () => initArchive(effects, file, o));
 
   const notes = await checksumWarnings(effects, file.policy);
   for (const note of notes) effects.log.warn(note);

@@ -25,7 +25,8 @@ import { shellWord } from '../../util/text.js';
 import { effectsOf, warningLog } from '../archive/effects.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { readKit, recipientsIn, saveKit, writeKit } from '../archive/kit_file.js';
-import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy_file.js';
+import { checkNewFolder, createFolders, locationOptionsOf, readPolicyFile }
+  from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
 import type { Kit } from '../kit/kit_format.js';
 import { initVolume } from '../operations/init.js';
@@ -177,8 +178,10 @@ export async function checkUnclaimed(s: Setup, v: VolumePlan,
       const { errno, message } = asScoutfsError(e);
       throw errnoError(errno, withOptionAdvice(message));
     });
-    if (archive === null && s.args.flag('dry-run')) await checkLifecycle(effects, spec);
-    if (archive === null) continue;
+    if (archive === null) {
+      await checkLifecycle(effects, spec, locationOptionsOf(s.args));
+      continue;
+    }
     if (own !== undefined) {
       if (archive === own.id && !await hasArchivedObjects(effects, spec)) continue;
       if (archive !== own.id) {
@@ -199,7 +202,7 @@ async function createArchive(s: Setup, given: PolicyFile): Promise<void> {
   const { dir, host, io } = s;
   const file = { ...readPolicyFile(policyPathOf(s)), origin: given.origin };
   await using volume = await openMountedVolume(dir);
-  await initVolume(host.archiveHost(volume, io), file);
+  await initVolume(host.archiveHost(volume, io), file, locationOptionsOf(s.args));
   await host.startAgent(volume.ident);
 }
 

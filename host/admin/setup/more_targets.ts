@@ -26,7 +26,7 @@ import { printable, shellWord } from '../../util/text.js';
 import { effectsOf } from '../archive/effects.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { outdatedKitText, writeKit } from '../archive/kit_file.js';
-import { createFolders } from '../archive/policy_file.js';
+import { createFolders, locationOptionsOf } from '../archive/policy_file.js';
 import { areSameKeys, givenKeys, givenKeysPath, installedKeys } from './access_keys.js';
 import {
   checkDistinct, checkLocations, checkUnclaimed, kitPathOf, presentKit, targetEffects,
@@ -159,7 +159,8 @@ async function store(s: Setup, base: PolicyFile, next: PolicyFile): Promise<void
   }
 
   // The plan has printed some of the warnings, and a later step may update the kit.
-  const { warnings } = await changePolicy(ctx, volume, next, { ...s.io, err: () => undefined });
+  const { warnings } = await changePolicy(ctx, volume, next, { ...s.io, err: () => undefined },
+    locationOptionsOf(s.args));
   const kitWarning = await withContext(s, (now) => outdatedKitText(now, s.dir));
   for (const text of [...warnings, ...logged]) if (text !== kitWarning) s.warn(text);
 }

@@ -10,7 +10,7 @@ import {
   Context, changeLine, checkPolicyChange, checksumWarnings, hasOldHeader, isOutdated, keepChange,
   keepInForce, newTargets, policyChanges, recordSource, storePolicy, withPolicyLock,
 } from '../../archiver.js';
-import type { KeepChange } from '../../archiver.js';
+import type { ChangeOptions, KeepChange } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { errnoError } from '../../observe/errors.js';
 import { outdatedKitText } from '../archive/kit_file.js';
@@ -86,14 +86,14 @@ async function notesAfterChange(ctx: Context, volume: MountedVolume, file: Polic
  * @throws EBUSY if the file is outdated, or the policy has changed since `ctx` was opened
  */
 export async function changePolicy(ctx: Context, volume: MountedVolume, file: PolicyFile,
-  io: ToolIo, { confirm = false } = {}): Promise<ChangedPolicy> {
+  io: ToolIo, o: ChangeOptions = {}): Promise<ChangedPolicy> {
   const { policy, text, origin } = file;
   const outdated = await outdatedText(ctx, file);
   if (outdated !== null) throw errnoError('EBUSY', outdated);
 
   const warnings = await checkPolicyFile(file, volume, io);
   const added = await newTargets(ctx, policy);
-  const { permit, warnings: notes } = await checkPolicyChange(ctx, text, added, { confirm });
+  const { permit, warnings: notes } = await checkPolicyChange(ctx, text, added, o);
   const shorterKeep = await keepChange(ctx, policy.keepMs);
 
   const changes = printChanges(ctx, file, io);
@@ -104,7 +104,7 @@ export async function changePolicy(ctx: Context, volume: MountedVolume, file: Po
     await ctx.state.checkPermit(permit);
     createFolders(added, policy.targets);
     await publishingTargets(volume, policy.targets,
-      () => storePolicy(ctx, permit, added, { confirm }));
+      () => storePolicy(ctx, permit, added, o));
     if (origin !== undefined) await recordSource(ctx.state, policy, origin);
     await recordNewDirectories(ctx, policy);
   });

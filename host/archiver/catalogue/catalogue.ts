@@ -276,7 +276,9 @@ export class Catalogue {
       const contents = await store.read(part, (failure) => failures.push(failure));
       await using files = contents === null ? await StateFiles.open(this.d.volume) : null;
       const isLost = (await files?.part(part.number))?.unreadable === part.id;
-      for (const failure of failures) onFailure(isLost ? { ...failure, corrupt: true } : failure);
+      for (const failure of failures) {
+        onFailure(isLost && failure.isCold !== true ? { ...failure, corrupt: true } : failure);
+      }
       return contents;
     });
   }

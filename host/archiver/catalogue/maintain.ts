@@ -7,6 +7,7 @@
  *     and no live file has its last archived version in that part
  *   - a target that keeps an expired part holds up no other, and the part is not copied again
  *   - a copy is written under a new key, because an earlier attempt may have used any other
+ *   - a cold part is checked by its size, as a cold container is, and thawed only to be copied
  *   - if a part of the current chain is lost on all targets, the chain is dropped: releases stop
  *     until a new base is complete
  */
@@ -18,6 +19,7 @@ import { LockedError } from '../targets/object_lock.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { HOUR_MS } from '../tuning.js';
+import { thawParts } from './cold_parts.js';
 import type { Listing } from './coverage.js';
 import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
@@ -142,21 +144,30 @@ export class Maintenance {
   private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean): Promise<void> {
     const { d, result, listing: { state, store } } = this;
     let good: Part | null = null;
+    let cold: Replica | undefined;
     let isCertain = store.unreachable.length === 0;
     const have = new Set<Target>();
     const corrupt: { target: Target; message: string }[] = [];
     const unverified: typeof corrupt = [];
     for (const replica of part.replicas) {
-      const isTrusted = !verify && replica.size === (entry?.size ?? replica.size);
+      const hasSize = replica.size === (entry?.size ?? replica.size);
+      const isTrusted = !verify && hasSize;
       const read: Part | ReadFailure =
         good !== null && isTrusted ? good : await this.read(replica, part.id, verify);
-      if (read instanceof Part) good = read;
+      if (read instanceof Part) {
+        good = read;
+      } else if (read.isCold === true && hasSize) {
+        cold ??= replica;
+        have.add(replica.target);
+        isCertain = false;
+        continue;
+      }
       const needsKey = !(read instanceof Part) && read.needsKey === true;
       const failure = read instanceof Part ? null
         : needsKey ? await checkWithoutKey(replica) : read;
       if (failure?.corrupt === true) corrupt.push({ ...replica, message: failure.message });
       else if (failure !== null && needsKey) unverified.push({ ...replica, ...failure });
-      else have.add(replica.target);
+      else if (failure?.isCold !== true) have.add(replica.target);
       if (failure?.corrupt === false && !needsKey) result.errors.push(failure.message);
       isCertain &&= read instanceof Part || failure?.corrupt === true;
     }
@@ -176,6 +187,9 @@ export class Maintenance {
       // An interrupted upload can leave a truncated object, which nothing needs.
       const isNeeded = entry?.confirmed === true || part.id === state.head;
       if (isCertain && isNeeded) result.lost.push(part.id);
+      if (cold !== undefined && store.reachable.some((target) => !have.has(target))) {
+        result.errors.push((await thawParts(cold.target, [cold.key], 'repair')).message);
+      }
       return;
     }
     for (const target of store.reachable) {

@@ -79,6 +79,7 @@ export class SealedCatalogue {
         this.opened.delete(key);
         return target.delete(storedKey(key), options);
       },
+      thaw: (key, purpose) => target.thaw(storedKey(key), purpose),
       async *unfinished(prefix) {
         for await (const { key: stored, id } of target.unfinished(prefix)) {
           const key = plainKey(stored);

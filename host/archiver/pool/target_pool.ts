@@ -289,6 +289,10 @@ export class PooledTarget {
     await this.guard.call('other', 0, (watch) => watch.call(check(key, watch.onProgress)));
   }
 
+  get lifecycleDenial(): string | null {
+    return this.raw.lifecycleDenial ?? null;
+  }
+
   async isCached(key: string): Promise<boolean | null> {
     return await this.raw.isCached?.(key) ?? null;
   }

@@ -50,6 +50,11 @@ export async function readFields(target: Target): Promise<{ archive: string; for
       Fields;
   } catch (e) {
     if (failureOf(e) === 'missing') return null;
+    if (failureOf(e) === 'cold') {
+      await target.thaw(MARKER_KEY);
+      throw new TargetError('refused', target.name, `${MARKER_KEY} is in cold storage and is being `
+        + "thawed, which takes hours; limit the bucket's transitions to the target's prefix c/");
+    }
     if (failureOf(e) !== null) throw e;
   }
   if (typeof marker?.archive !== 'string' || typeof marker.format !== 'number') {

@@ -1,5 +1,8 @@
 /**
  * A target in an S3 bucket, below an optional prefix.
+ *
+ * Invariant: an object that the bucket lists is not `missing` because of a 404. Ceph gives that
+ * reply for intact objects while its key service fails.
  */
 import type { HttpResponse } from '../../env/http_client.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
@@ -11,7 +14,7 @@ import { S3Client, S3Error, children, field } from './s3_client.js';
 import { S3Connections } from './s3_connections.js';
 import { S3Downloader } from './s3_download.js';
 import { S3Lifecycle } from './s3_lifecycle.js';
-import { listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
+import { firstOf, listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
 import { NO_MULTIPART } from './s3_multipart.js';
 import { S3Uploader } from './s3_upload.js';
 import { S3Versions } from './s3_versions.js';
@@ -91,7 +94,7 @@ export class S3Target implements Target {
       if (failureOf(e) === 'cold' && (await this.stat(key)).state === 'warm') {
         this.restores.set(key, 'refused');
       }
-      throw e;
+      throw await this.confirmed({ method: 'GET', key }, e);
     }
   }
 
@@ -102,6 +105,10 @@ export class S3Target implements Target {
 
   checkExpiry(key?: string, onProgress?: () => void): Promise<void> {
     return this.lifecycle.check(key, onProgress);
+  }
+
+  get lifecycleDenial(): string | null {
+    return this.lifecycle.denial;
   }
 
   list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
@@ -191,9 +198,19 @@ export class S3Target implements Target {
 
   private async head(key: string): Promise<HttpResponse> {
     checkKey(this.name, key);
-    const request: S3Request = { method: 'HEAD', key };
-    const head = await this.client.call(request);
+    const request = { method: 'HEAD', key } as const;
+    const head = await this.client.call(request).catch(async (e: unknown) => {
+      throw await this.confirmed(request, e);
+    });
     if (head.header('content-length') !== undefined) return head;
     throw this.client.error(request, 'down', 'the reply has no Content-Length');
+  }
+
+  /** @returns `e`, or a refusal if it is a 404 that the listing contradicts */
+  private async confirmed(request: S3Request & { key: string }, e: unknown): Promise<unknown> {
+    if (!(e instanceof S3Error) || e.kind !== 'missing' || e.status !== 404) return e;
+    if ((await firstOf(this.list(request.key)))?.key !== request.key) return e;
+    return this.client.error(request, 'refused', 'HTTP 404, although the bucket lists the object; '
+      + "check the server's log and its key service (KMS)");
   }
 }

@@ -5,7 +5,7 @@
  *   - requests go only to the configured endpoint; a redirect is an error
  *   - every body has a signed Content-MD5 or SHA-256 checksum, so the payload is not signed
  *   - text from the server has the keys removed before it reaches an error
- *   - an error is `missing` only if the server reports it in the S3 protocol, not in a proxy page
+ *   - an object is `missing` only if the server reports it in the S3 protocol, not in a proxy page
  */
 import type { XmlElement } from '@rgrove/parse-xml';
 import { timeText } from '../../env/clock.js';
@@ -34,6 +34,8 @@ export interface S3Request extends Pick<HttpRequest, 'signal' | 'onProgress' | '
   body?: readonly Uint8Array[];
   /** Bypasses `route`: only a reply about the current version announces its expiry. */
   isUnrouted?: true;
+  /** For a setting of the bucket: any 404 or empty reply is `missing`. Garage sends no code. */
+  isOptional?: true;
 }
 
 export class S3Error extends TargetError {
@@ -59,6 +61,8 @@ const XML_BYTES_MAX = 8 << 20;
 export const KEYS_CACHE_MS = 5000;
 const SECRETS_MAX = 600;
 const CERTIFICATE_ERROR = /CERT|SELF_SIGNED|UNABLE_TO_(?:VERIFY|GET)|WRONG_VERSION|^EPROTO$/;
+/** Node has no code for these errors of OpenSSL. */
+const WEAK_TLS_MESSAGE = /[\w ]*(?:too weak|key too small)/;
 /** Of AWS, Garage and MinIO. */
 const DIGEST_CODES = ['BadDigest', 'InvalidDigest', 'XAmzContentChecksumMismatch'];
 const TRANSIENT_CODES = new Set(['InternalError', 'SlowDown', 'ServiceUnavailable',
@@ -86,9 +90,10 @@ function isPostponed({ method }: S3Request, error: S3Error): boolean {
     (status === 400 && method === 'HEAD') || (status === 503 && method !== 'GET');
 }
 
-function classify(method: string, status: number, code: string, message: string): TargetFailure {
+function classify({ method, isOptional }: S3Request, status: number, code: string, message: string):
+TargetFailure {
   if (code === 'NoSuchKey' || code === 'NoSuchVersion' || status === 416 ||
-    (method === 'HEAD' && status === 404)) {
+    (status === 404 && (method === 'HEAD' || isOptional))) {
     return 'missing';
   }
   if (code === 'InvalidObjectState') return 'cold';
@@ -201,6 +206,11 @@ export class S3Client {
     if (e instanceof TargetError) return e;
     const { code = '', message } = e as NodeJS.ErrnoException;
     if (code === PROXY_REFUSED) return this.error(request, 'refused', message, code);
+    const weakness = WEAK_TLS_MESSAGE.exec(message)?.[0];
+    if (weakness !== undefined) {
+      return this.error(request, 'refused', `TLS failed (${weakness}); the server and its CA need `
+        + 'RSA and DH keys of at least 2048 bits, and certificates signed with SHA-256', code);
+    }
     return CERTIFICATE_ERROR.test(code)
       ? this.error(request, 'refused', `TLS failed (${code}); check the URL's scheme and host, ` +
         "and name a private CA with 'ca: FILE' in the target", code)
@@ -261,6 +271,7 @@ export class S3Client {
     if (xml?.name === 'Error') throw this.replyError(request, response, xml);
     if (root === undefined) return response;
     if (xml !== null && [xml.name, ANY_ROOT].includes(root)) return xml;
+    if (request.isOptional && body.length === 0) throw this.error(request, 'missing', 'not set');
     throw this.error(request, 'down', `the reply is not a ${root}; check the URL and addressing`);
   }
 
@@ -310,7 +321,7 @@ export class S3Client {
     const [code, message] = [field(xml, 'Code'), field(xml, 'Message')];
     // The server has taken the first part of the path for an object's key.
     const isMisaddressed = request.key === null && code === 'NoSuchKey';
-    const kind = isMisaddressed ? 'refused' : classify(request.method, status, code, message);
+    const kind = isMisaddressed ? 'refused' : classify(request, status, code, message);
     if (kind === 'refused') this.cached = null;
     if (status === 403 || (status === 400 && /^$|Token/.test(code))) {
       this.credentials.noteRefusal(code);

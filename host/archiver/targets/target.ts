@@ -51,10 +51,15 @@ export class UnavailableError extends TargetError {
 
 /** The storage will delete archived objects by itself, the first of them at `atMs`. */
 export class ExpiryError extends UnavailableError {
-  constructor(target: string, rule: string, readonly atMs: number) {
-    super(target, `the bucket's lifecycle rule "${rule}" deletes archived objects from `
-      + `${isoDay(atMs)}, so its copies permit no release; remove the rule's expiration, limit `
-      + "it to a prefix outside the target's, or remove the target from the policy's 'copies'");
+  /** @param unknown the element of the rule that is not understood */
+  constructor(target: string, rule: string, readonly atMs: number, unknown?: string) {
+    const subject = rule === '' ? "the bucket's lifecycle rule"
+      : `the bucket's lifecycle rule "${rule}"`;
+    const effect = unknown === undefined ? `deletes archived objects from ${isoDay(atMs)}`
+      : `may delete archived objects, because its element ${unknown} is not understood`;
+    super(target, `${subject} ${effect}, so its copies permit no release; remove the rule's `
+      + `${unknown ?? 'expiration'}, limit it to a prefix outside the target's, or remove the `
+      + "target from the policy's 'copies'");
   }
 }
 
@@ -198,6 +203,8 @@ export interface Target {
   checkUploaded?(key: string): Promise<void>;
   /** Checks `key` and a sample of containers, catalogue and marker. @throws ExpiryError */
   checkExpiry?(key?: string, onProgress?: () => void): Promise<void>;
+  /** The server's reply, if the last `checkExpiry` could not read the lifecycle rules. */
+  readonly lifecycleDenial?: string | null;
   /** Whether `checkUploaded` fails for every object. */
   hidesUploads?(): Promise<boolean>;
   /** Whether a read of the object may succeed during an outage; null if no cache is visible. */
@@ -242,7 +249,7 @@ export function checkKey(target: string, key: string): void {
 
 /** A prefix is empty or the beginning of a key. @throws refused */
 export function checkPrefix(target: string, prefix: string): void {
-  checkKey(target, `${prefix}x`);
+  if (!isKey(prefix)) checkKey(target, `${prefix}x`);
 }
 
 export function checkRange({ offset, length }: Range): void {

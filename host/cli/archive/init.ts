@@ -1,7 +1,8 @@
 /**
  * `scoutfs archive init POLICY`: the options and the output of `admin/operations/init.ts`.
  */
-import { readPolicyFile } from '../../admin/archive/policy_file.js';
+import { NO_LIFECYCLE_RULES, locationOptionsOf, readPolicyFile }
+  from '../../admin/archive/policy_file.js';
 import { initVolume } from '../../admin/operations/init.js';
 import { warnOfTargets } from '../../admin/setup/policy_change.js';
 import { startAgentUnit } from './agent_unit.js';
@@ -12,11 +13,13 @@ export const initCommand = archiveCommand({
   name: 'init',
   args: ['POLICY-FILE'],
   description: 'Test the targets of a policy and store it in the volume',
+  options: [NO_LIFECYCLE_RULES],
   printsAdvice: true,
   run: async (args, io) => {
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
-    const { archiveId: id, warnings } = await initVolume(hostOf(volume, io), file);
+    const { archiveId: id, warnings } =
+      await initVolume(hostOf(volume, io), file, locationOptionsOf(args));
     warnings.push(...await warnOfTargets(volume, file, [], io));
 
     const targets = file.policy.targets.map((target) => target.name);

@@ -3,14 +3,15 @@
  * of a file needs no archive, so a policy can be tried before `init`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
-import { checkPolicyFile, readPolicyFile } from '../../admin/archive/policy_file.js';
+import { NO_LIFECYCLE_RULES, checkPolicyFile, locationOptionsOf, readPolicyFile }
+  from '../../admin/archive/policy_file.js';
 import { keepChangeText } from '../../admin/operations/keep_text.js';
 import { changePolicy, outdatedText, printChanges, warnOfOldFile, warnOfTargets }
   from '../../admin/setup/policy_change.js';
 import {
   Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText, withoutRevisionLine,
 } from '../../archiver.js';
-import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
+import type { ChangeOptions, MountedVolume, PolicyFile, Rule } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
@@ -57,10 +58,10 @@ Promise<number> {
   return 0;
 }
 
-async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, confirm: boolean,
+async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, o: ChangeOptions,
   io: CommandIo): Promise<number> {
   const { changes, added, shorterKeep, warnings } =
-    await changePolicy(ctx, volume, file, io, { confirm });
+    await changePolicy(ctx, volume, file, io, o);
 
   io.out('Stored the policy. Running agents apply it within seconds.');
   io.result({ stored: true, new_targets: added.map((spec) => spec.name),
@@ -77,6 +78,7 @@ export const policyCommand = archiveCommand({
       description: 'Show the changes, files per rule and what would be released; store nothing' },
     { long: 'confirm',
       description: 'Apply a shorter keep now, and give up history that a target takes with it' },
+    NO_LIFECYCLE_RULES,
   ],
   examples: [
     ['Print a copy to edit', 'scoutfs archive policy -p /mnt/archive > policy.yaml'],
@@ -92,7 +94,8 @@ export const policyCommand = archiveCommand({
     return withArchive(args, io, async (ctx, volume) => {
       const stored = { policy: ctx.policy, text: ctx.policyText };
       if (args.flag('dry-run')) return showDryRun(volume, stored, io);
-      if (file !== null || confirm) return change(ctx, volume, file ?? stored, confirm, io);
+      const o = { confirm, ...locationOptionsOf(args) };
+      if (file !== null || confirm) return change(ctx, volume, file ?? stored, o, io);
       io.write(editableCopy(stored, io.env.random));
       io.result({ text: withoutRevisionLine(ctx.policyText), policy: snakeCase(ctx.policy) });
       return 0;

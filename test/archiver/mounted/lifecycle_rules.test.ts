@@ -67,9 +67,10 @@ t.test('lifecycle rules', { skip: skipWithoutFuse() || skipWithoutMinio() }, asy
     rig.writePolicy({ far: minio.target('a', `lock: 90d, identity: ${rig.path('identity')}, `
       + `encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]`) });
     await setRule(rule(''));
-    t.match(rig.archive('init', rig.policy), { status: 0, err: RULE });
+    t.match(rig.archive('init', rig.policy), { status: 1, err: RULE });
 
     await setRule(rule('logs/'));
+    rig.mustArchive('init', rig.policy);
     rig.sh('seq 10000 >file');
     rig.mustArchive('copy', rig.file('file'));
     for (const prefix of ['a/c/', 'a/n/']) {

@@ -32,7 +32,8 @@ async function failuresOf(store: PartStore, part: ListedPart): Promise<ReadFailu
   for (const replica of part.replicas) {
     const failure = await checkReplica(replica, store.archive, part.id);
     if (failure === null) return null;
-    failures.push(failure);
+    const thaw = failure.isCold === true ? await store.thawAll(replica.target) : failure;
+    failures.push({ ...failure, message: thaw.message });
   }
   return failures;
 }
