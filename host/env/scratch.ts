@@ -86,8 +86,8 @@ export const realScratch: Scratch = {
 };
 
 export async function freeScratchBytes(): Promise<number> {
-  const { bavail, bsize } = await statfs(scratchDir()).catch(failed);
-  return bavail * bsize;
+  const { bavail, frsize } = await statfs(scratchDir()).catch(failed);
+  return bavail * frsize;
 }
 
 function orFailed<T>(call: () => T): T {

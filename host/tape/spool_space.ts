@@ -45,9 +45,10 @@ export class SpoolSpace {
     if (stats === null) {
       throw new Failure('down', `the spool directory ${spool} was removed; try again`);
     }
-    const { bavail, blocks, bsize } = stats;
+    const { bavail, blocks, frsize } = stats;
     // Some file systems report no size.
-    const [size, freeBytes] = blocks > 0 ? [blocks * bsize, bavail * bsize] : [Infinity, Infinity];
+    const size = blocks > 0 ? blocks * frsize : Infinity;
+    const freeBytes = blocks > 0 ? bavail * frsize : Infinity;
     return { freeBytes, reserveBytes: Math.min(RESERVE_BYTES_MAX, spoolBytes / 8, size / 8) };
   }
 }

@@ -131,6 +131,12 @@ t.test('paths of processes in procfs come from pidPath', async (t) => {
   t.strictSame(direct, [], '/proc may belong to another PID namespace (host/env/os/proc.ts)');
 });
 
+t.test('free space is counted in frsize', async (t) => {
+  const files = sourceFiles(['host'], '.ts')
+    .filter((f) => /\* bsize\b|\bbsize \*/.test(readFileSync(join(repoDir, f), 'utf8')));
+  t.strictSame(files, [], 'bsize is the preferred size of a transfer, which can be much larger');
+});
+
 t.test('tests compare strictly', async (t) => {
   // Methods of `x` and `this` belong to our own test kits, not to node-tap.
   const loose = /(?<!\bx|\bthis)\.(same|notSame)\(/;

@@ -37,7 +37,7 @@ async function daysAfter(t: Test,
   const freedAtMs: number[] = [];
   const { write, fdatasync, statfsSync } = fs;
   Object.assign(fs, {
-    statfsSync: () => ({ bavail: hasSpool ? 1000 : 0, blocks: 1000, bsize: 4096 }),
+    statfsSync: () => ({ bavail: hasSpool ? 1000 : 0, blocks: 1000, frsize: 4096 }),
     write(...[fd, bytes, at, len, offset, done]:
     [number, Buffer, number, number, number | null, (e: Error | null, n: number) => void]) {
       const roomBytes = (spool?.sizeBytes ?? 0) > 0 ? 0

@@ -36,8 +36,8 @@ const missingBytes = (path: string, bytes: number): number =>
 const roundDown = (bytes: number, unit: number): number => Math.floor(bytes / unit) * unit;
 
 function freeBytes(path: string): number {
-  const { bavail, bsize } = fs.statfsSync(nearestExisting(path));
-  return bavail * bsize;
+  const { bavail, frsize } = fs.statfsSync(nearestExisting(path));
+  return bavail * frsize;
 }
 
 const partialPathOf = (path: string): string => `${path}.setup-partial`;

@@ -88,9 +88,9 @@ export class Evacuation {
     const { id, lock } = queue.enter();
     const spool = Spool.create(queue.spoolPath(id, 'in'));
     try {
-      const { bavail, blocks, bsize } = fs.statfsSync(config.spool);
+      const { bavail, blocks, frsize } = fs.statfsSync(config.spool);
       const bytesMax = Math.floor(
-        SPOOL_SHARE * Math.min(config.spoolBytes, blocks > 0 ? bavail * bsize : Infinity));
+        SPOOL_SHARE * Math.min(config.spoolBytes, blocks > 0 ? bavail * frsize : Infinity));
       // Reserves the space, which puts would otherwise take first.
       fs.ftruncateSync(spool.fd, Math.min(bytesMax, this.unread.reduce((n, e) => n + e.size, 0)));
       await this.moveAll(spool, bytesMax);

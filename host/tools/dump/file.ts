@@ -54,9 +54,9 @@ export const isOutOfSpace = (e: unknown): boolean =>
 /** The space for dumps in a directory; practically unlimited if the file system does not say. */
 export function freeBytes(dir: string): number {
   try {
-    const { bavail, blocks, bsize } = fs.statfsSync(dir);
-    const marginBytes = Math.min(MARGIN_BYTES_MAX, Math.floor(blocks * bsize * MARGIN_PART));
-    return blocks === 0 ? Number.MAX_SAFE_INTEGER : Math.max(0, bavail * bsize - marginBytes);
+    const { bavail, blocks, frsize } = fs.statfsSync(dir);
+    const marginBytes = Math.min(MARGIN_BYTES_MAX, Math.floor(blocks * frsize * MARGIN_PART));
+    return blocks === 0 ? Number.MAX_SAFE_INTEGER : Math.max(0, bavail * frsize - marginBytes);
   } catch {
     return Number.MAX_SAFE_INTEGER;
   }

@@ -95,7 +95,7 @@ t.test('the spool leaves space free on its file system', async (t) => {
   const site = await newSite(t);
   const [spool, blocks] = [join(site.rig.indexDir, 'spool'), 8 * OBJECT_BYTES];
   const free = (): number => fs.readdirSync(spool).reduce((n, f) => n - fs.statSync(join(spool, f)).size, blocks);
-  intercept(t, 'statfsSync', () => ({ bsize: 1, blocks, bavail: free() }));
+  intercept(t, 'statfsSync', () => ({ bsize: 1 << 20, frsize: 1, blocks, bavail: free() }));
   fs.mkdirSync(spool, { recursive: true });
   let freeMin = blocks;
   site.onCommand = () => { freeMin = Math.min(freeMin, free()); };
