@@ -14,6 +14,7 @@ import { WARNING } from '../disk/advice.js';
 import type { Clock } from '../env/clock.js';
 import { makePublicDir } from '../env/os/rundir.js';
 import { realSystem } from '../env/os/system_files.js';
+import { removeFile } from '../env/os/whole_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { recordFields, writeRecord } from './health_records.js';
 import type { ToolIo } from './io.js';
@@ -101,6 +102,6 @@ export class DumpSchedule {
   }
 
   makeDue(): void {
-    fs.rmSync(this.path, { force: true });
+    removeFile(this.path);
   }
 }

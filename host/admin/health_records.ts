@@ -15,7 +15,7 @@ import { WARNING } from '../disk/advice.js';
 import { makePublicDir } from '../env/os/rundir.js';
 import type { SystemFiles } from '../env/os/system_files.js';
 import { unitNameOf } from '../env/os/systemd.js';
-import { replaceFile } from '../env/os/whole_file.js';
+import { removeFile, replaceFile } from '../env/os/whole_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { ToolIo } from './io.js';
 
@@ -79,7 +79,7 @@ export function writeSetupRecord(dir: string, record: SetupRecord): void {
 }
 
 export function removeSetupRecord(dir: string): void {
-  fs.rmSync(setupRecordPath(dir), { force: true });
+  removeFile(setupRecordPath(dir));
 }
 
 export function lastRun(system: SystemFiles, job: Job, id: string): RunRecord | null {

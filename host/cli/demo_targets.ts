@@ -17,6 +17,7 @@ import { MARKER_KEY, readPolicy } from '../archiver.js';
 import { WARNING } from '../disk/advice.js';
 import { runCommand } from '../env/os/run_command.js';
 import { programUrl } from '../env/paths.js';
+import { removeFile } from '../env/os/whole_file.js';
 import type { CommandIo } from './command.js';
 
 export const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
@@ -74,7 +75,7 @@ Promise<void> {
   fs.writeFileSync(policy, corrected);
   const { status, stderr } =
     await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
-  fs.rmSync(policy);
+  removeFile(policy);
   if (status !== 0) {
     throw new Error(`${to} cannot replace the absent ${from} (${stderr.trim()}); copy the `
       + 'missing objects or mount the absent targets, and start this demo again');

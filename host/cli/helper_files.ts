@@ -21,7 +21,7 @@ import { fileURLToPath } from 'node:url';
 import { UDEV_RULES } from '../env/device/udev.js';
 import { ownInstallation, stablePath } from '../env/os/installations.js';
 import { LOG_DIR } from '../env/os/log_dir.js';
-import { replaceFile } from '../env/os/whole_file.js';
+import { removeFile, replaceFile } from '../env/os/whole_file.js';
 import { packageUrl, programUrl } from '../env/paths.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
@@ -164,7 +164,7 @@ function install(files: readonly Made[]): void {
     try {
       replaceFile(f.path, f.text, { mode: f.mode, withParents: true });
     } catch (e) {
-      for (const path of made) fs.rmSync(path, { force: true });
+      for (const path of made) removeFile(path);
       throw failed(f.path, e);
     }
     if (isNew) made.push(f.path);

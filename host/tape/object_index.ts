@@ -21,7 +21,7 @@
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Clock } from '../env/clock.js';
-import { syncPath } from '../env/os/whole_file.js';
+import { removeFile, syncPath } from '../env/os/whole_file.js';
 import type { TapeConfig } from './config.js';
 import { Failure } from './errors.js';
 import {
@@ -329,7 +329,7 @@ export class ObjectIndex {
   }
 
   clearWaiting(cartridge: string): void {
-    fs.rmSync(join(this.dir, 'waiting', cartridge), { force: true });
+    removeFile(join(this.dir, 'waiting', cartridge));
   }
 
   waiting(): Waiting[] {
@@ -346,7 +346,7 @@ export class ObjectIndex {
   }
 
   clearExported(cartridge: string): void {
-    fs.rmSync(join(this.dir, 'exported', cartridge), { force: true });
+    removeFile(join(this.dir, 'exported', cartridge));
   }
 
   exported(): Set<string> {
@@ -377,7 +377,7 @@ export class ObjectIndex {
     if ((this.entry(key)?.sequence ?? Infinity) > sequence) return;
     fs.unlinkSync(this.path('objects', key));
     syncPath(dirname(this.path('objects', key)));
-    fs.rmSync(this.path('cache', key), { force: true });
+    removeFile(this.path('cache', key));
   }
 
   private tombstone(key: string): Tombstone | null {

@@ -14,6 +14,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { removeFile } from '../env/os/whole_file.js';
 import type { TapeContext } from './context.js';
 import type { FailureKind } from './errors.js';
 import type { Lock } from './files.js';
@@ -122,7 +123,7 @@ export class Queue {
     const paths = ['client', 'request', 'request.new', 'claim', 'reply', 'reply.new']
       .map((suffix) => this.path(id, suffix));
     for (const path of [...paths, this.spoolPath(id, 'in'), this.spoolPath(id, 'out')]) {
-      if (fs.existsSync(path)) fs.rmSync(path, { force: true });
+      if (fs.existsSync(path)) removeFile(path);
     }
   }
 

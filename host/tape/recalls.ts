@@ -7,7 +7,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Range } from '../archiver.js';
-import { syncPath } from '../env/os/whole_file.js';
+import { removeFile, syncPath } from '../env/os/whole_file.js';
 import type { TapeContext } from './context.js';
 import { ifPresent, namesIn } from './files.js';
 import type { Entry } from './object_index.js';
@@ -61,5 +61,5 @@ export function keepRecalled(ctx: TapeContext, entry: Entry, path: string,
     .map((name) => join(ctx.config.spool, name)).filter((other) => other !== kept)
     .map((other) => ({ other, ms: ifPresent(() => fs.statSync(other).mtimeMs) ?? 0 }))
     .sort((a, b) => b.ms - a.ms);
-  for (const { other } of others.slice(RECALLS_KEPT - 1)) fs.rmSync(other, { force: true });
+  for (const { other } of others.slice(RECALLS_KEPT - 1)) removeFile(other);
 }

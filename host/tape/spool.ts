@@ -10,6 +10,7 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Random } from '../env/random.js';
 import { TAPE_BLOCK_BYTES } from '../env/tape.js';
+import { removeFile } from '../env/os/whole_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import { Failure } from './errors.js';
@@ -49,7 +50,7 @@ export class Spool {
 
   static create(path: string): Spool {
     // An existing file may have other links.
-    if (fs.existsSync(path)) fs.rmSync(path, { force: true });
+    if (fs.existsSync(path)) removeFile(path);
     return new Spool(fs.openSync(path, 'wx+', 0o600), dirname(path));
   }
 
@@ -103,7 +104,7 @@ export function openCopy(path: string, size: number): number | null {
 
 /** Gives a file a second name. @returns false if it is gone, or hard links are not supported */
 export function shareFile(from: string, to: string): boolean {
-  fs.rmSync(to, { force: true });
+  removeFile(to);
   try {
     fs.linkSync(from, to);
     return true;

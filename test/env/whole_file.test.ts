@@ -1,11 +1,11 @@
 /**
  * A host file is published whole, with its mode, and only after it has been flushed.
  */
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { createFile, createFileWith, replaceFile } from '../../host/env/os/whole_file.js';
+import { createFile, createFileWith, removeFile, replaceFile } from '../../host/env/os/whole_file.js';
 import { skipWithout } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 
@@ -55,4 +55,24 @@ t.test('failures and leftovers', async (t) => {
   t.equal(fs.readFileSync(path, 'utf8'), 'third');
   t.equal(modeOf(path), 0o600, 'a leftover does not pass on its mode');
   t.strictSame(fs.readdirSync(join(path, '..')), ['file']);
+});
+
+t.test('a missing file needs no removal', async (t) => {
+  const path = join(dir, 'removed');
+  fs.symlinkSync('nowhere', path);
+  for (const each of [path, path, join(path, 'below')]) removeFile(each);
+  t.notOk(fs.readdirSync(dir).includes('removed'));
+  t.throws(() => { removeFile(dir); }, { code: 'EISDIR' });
+});
+
+const skipMount = spawnSync('unshare', ['-m', 'true']).status !== 0 && 'no mount namespaces';
+
+t.test('removal from a read-only file system', { skip: skipMount }, async (t) => {
+  const script = `const { removeFile } = await import('${MODULE}');
+    removeFile('missing');
+    try { removeFile('file'); } catch (e) { console.log(e.code); }`;
+  const output = execFileSync('unshare', ['-m', 'sh', '-ec',
+    'mount -t tmpfs none "$0"; cd "$0"; touch file; mount -o remount,ro "$0"; exec "$@"',
+    dir, process.execPath, '--input-type=module', '-e', script], { encoding: 'utf8' });
+  t.equal(output, 'EROFS\n');
 });

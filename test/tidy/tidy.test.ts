@@ -137,6 +137,12 @@ t.test('free space is counted in frsize', async (t) => {
   t.strictSame(files, [], 'bsize is the preferred size of a transfer, which can be much larger');
 });
 
+t.test('single files are removed with removeFile', async (t) => {
+  const files = sourceFiles(['host'], '.ts')
+    .filter((f) => /rmSync\((?!.*recursive)/.test(readFileSync(join(repoDir, f), 'utf8')));
+  t.strictSame(files, [], 'rmSync reports EROFS without a code');
+});
+
 t.test('tests compare strictly', async (t) => {
   // Methods of `x` and `this` belong to our own test kits, not to node-tap.
   const loose = /(?<!\bx|\bthis)\.(same|notSame)\(/;

@@ -15,7 +15,7 @@ import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { isSameDevice } from '../../env/device/writers.js';
-import { replaceFile } from '../../env/os/whole_file.js';
+import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
 import { conflict, refuse } from '../setup/plan.js';
 import type { ArchiveFacts } from './archive.js';
@@ -73,8 +73,8 @@ export function saveJournal(s: Setup, journal: Journal): void {
 }
 
 export function removeJournal(s: Setup): void {
-  for (const path of repairReports(s)) fs.rmSync(path);
-  fs.rmSync(journalPathOf(s), { force: true });
+  for (const path of repairReports(s)) removeFile(path);
+  removeFile(journalPathOf(s));
 }
 
 export function readJournal(s: Setup): Journal | null {

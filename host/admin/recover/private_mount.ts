@@ -14,6 +14,7 @@ import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { daemonRuns, isUnrestrictedMount, listMounts, makePublicDir, mountAt, runRoot }
   from '../../env/os/rundir.js';
+import { removeFile } from '../../env/os/whole_file.js';
 import { joinElement } from '../../mount/options.js';
 import { useKeyFile } from '../cluster_key_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
@@ -51,7 +52,7 @@ export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
   if (mountOn(mount) !== null) await s.host.unmount(mount);
 
   // Not recursively, so that no mistake can reach the files of a volume.
-  fs.rmSync(join(dirname(mount), 'cluster.key'), { force: true });
+  removeFile(join(dirname(mount), 'cluster.key'));
   for (const dir of [mount, dirname(mount)]) if (fs.existsSync(dir)) fs.rmdirSync(dir);
 
   // A private mount namespace keeps its copy of the mount until the mount point is removed.

@@ -4,7 +4,7 @@
  * The report is printed before the first write, so that an interruption cannot lose it. With
  * `--json` the result comes last, and the losses also go to standard error beforehand.
  */
-import { existsSync, rmSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { inodeText, lossLine } from '../../admin/loss_lines.js';
 import { readOnlyDevice } from '../../disk/read_only.js';
 import { LOSSES, repairVolume } from '../../tools/repair.js';
@@ -12,6 +12,7 @@ import type { RepairOptions, RepairReport } from '../../tools/repair.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
+import { removeFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -78,7 +79,7 @@ function withOutput(io: CommandIo, path: string, sizeBytes: number, isDryRun: bo
   if (isDryRun) return repair(readOnlyDevice(path, sizeBytes, (_, buf) => { buf.fill(0); }));
   return withNewImages([[path, sizeBytes]], async () => {
     const report = await open();
-    if (report.status === 'not-repaired') rmSync(path);
+    if (report.status === 'not-repaired') removeFile(path);
     return report;
   });
 }

@@ -5,6 +5,7 @@ import * as fs from 'node:fs';
 import { bundleTexts, packBundle } from '../../admin/report.js';
 import { WARNING } from '../../disk/advice.js';
 import { timeText } from '../../env/clock.js';
+import { removeFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -35,7 +36,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     io.result({ path, files: nr });
     return 0;
   } catch (e) {
-    fs.rmSync(path, { force: true });
+    removeFile(path);
     throw e;
   } finally {
     fs.closeSync(fd);

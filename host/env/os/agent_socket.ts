@@ -16,6 +16,7 @@ import { ERRNO, asScoutfsError, errnoError, errnoName } from '../../observe/erro
 import { lazyBindings } from '../ffi.js';
 import { linkSafe, namesSafe, pidPath, readSafe, statusField } from './proc.js';
 import { makePublicDir, runRoot } from './rundir.js';
+import { removeFile } from './whole_file.js';
 
 const SOL_SOCKET = 1;
 const SO_PEERCRED = 17;
@@ -176,7 +177,7 @@ async function prepareDirectory(): Promise<void> {
   const names = namesSafe(socketDir()).filter((name) => !name.startsWith('.'));
   for (const name of names) {
     const socket = await connect(name).catch(() => undefined);
-    if (socket === null) fs.rmSync(join(socketDir(), name), { force: true });
+    if (socket === null) removeFile(join(socketDir(), name));
     socket?.destroy();
   }
 }
@@ -201,7 +202,7 @@ export async function listenAsAgent(ident: string, accept: (connection: LocalCon
   const path = join(socketDir(), name);
   fs.renameSync(join(socketDir(), `.${name}`), path);
   return () => {
-    fs.rmSync(path, { force: true });
+    removeFile(path);
     server.close();
   };
 }

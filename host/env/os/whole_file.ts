@@ -111,7 +111,13 @@ export async function createFileWith(path: string, fill: (partial: string) => Pr
   partial.publish(fs.linkSync);
 }
 
-/** Does nothing if the file does not exist. */
+/** Does nothing if the file does not exist. Unlike `rmSync`, it reports EROFS with its code. */
 export function removeFile(path: string): void {
-  fs.rmSync(path, { force: true });
+  try {
+    fs.unlinkSync(path);
+  } catch (e) {
+    if ((e as NodeJS.ErrnoException).code === 'ENOENT') return;
+    // A read-only file system fails with EROFS before it looks for the name.
+    if (fs.lstatSync(path, { throwIfNoEntry: false }) !== undefined) throw e;
+  }
 }

@@ -16,7 +16,7 @@ import { hasSuperMagic } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
 import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../../env/os/tree_calls.js';
-import { syncPath } from '../../env/os/whole_file.js';
+import { removeFile, syncPath } from '../../env/os/whole_file.js';
 import { scratchDir } from '../../env/scratch.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
@@ -116,7 +116,7 @@ Promise<void> {
 /** Removes `path` if a signal terminates the process. @returns a function that cancels this */
 function removeOnSignal(path: string): () => void {
   const stop = (signal: NodeJS.Signals): void => {
-    fs.rmSync(path, { force: true });
+    removeFile(path);
     process.exit(SIGNAL_STATUS + SIGNAL_NRS[signal as (typeof SIGNALS)[number]]);
   };
   for (const s of SIGNALS) process.once(s, stop);
@@ -161,7 +161,7 @@ class NewFile {
     this.isUnnamed = this.fd !== -1;
     if (this.isUnnamed) return;
     fs.closeSync(this.make());
-    fs.rmSync(this.partial);
+    removeFile(this.partial);
   }
 
   async write(bytes: Uint8Array): Promise<void> {
@@ -192,7 +192,7 @@ class NewFile {
     this.spool.close();
     if (this.fd === -1) return;
     fs.closeSync(this.fd);
-    fs.rmSync(this.partial, { force: true });
+    removeFile(this.partial);
     this.forget();
   }
 
@@ -365,7 +365,7 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
     }
     return await fn();
   } catch (e) {
-    for (const path of made) fs.rmSync(path, { force: true });
+    for (const path of made) removeFile(path);
     throw e;
   }
 }

@@ -15,6 +15,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { WallTime } from '../../env/clock.js';
 import { timeText } from '../../env/clock.js';
+import { removeFile } from '../../env/os/whole_file.js';
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
 
 const SUFFIXES = { good: '.dump', unchecked: '.unchecked.dump', corrupt: '.corrupt.dump' };
@@ -85,15 +86,15 @@ export function removeForSpace(dir: string, latest: string, roomBytes: number): 
     });
   }
   const freedBytes = bytesOf(dir, [oldest]);
-  fs.rmSync(join(dir, oldest), { force: true });
+  removeFile(join(dir, oldest));
   return freedBytes;
 }
 
 /** Call it when `latest` is durable. */
 export function removeOldDumps(dir: string, latest: string, keep: number): void {
-  fs.rmSync(markerOf(dir, latest), { force: true });
+  removeFile(markerOf(dir, latest));
   const others = olderDumps(dir, latest);
   for (const name of others.slice(latest.endsWith(SUFFIXES.corrupt) ? 0 : keep - 1)) {
-    fs.rmSync(join(dir, name), { force: true });
+    removeFile(join(dir, name));
   }
 }
