@@ -140,6 +140,12 @@ export class Entries {
     return n === ABSENT ? 0 : this.items.found.second;
   }
 
+  /** Whether the directory `ino` is `name` in `parent`. Needs only I(ino). @throws Wait */
+  isNamed(lock: LockPtr, ino: number, parent: number, name: Buffer): boolean {
+    const n = this.items.next(lock, FS_ZONE, ino, LINK_BACKREF_TYPE, parent, 0, 0, parent);
+    return n !== ABSENT && name.equals(this.items.valBytes.subarray(DIRENT_BYTES, n));
+  }
+
   /**
    * The first listed entry at or after `pos`: left in the value window (inode, hash, position,
    * type, name from byte 32).

@@ -9,6 +9,7 @@
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { OPEN_OFFLINE } from '../arch.js';
 import { syscall } from './syscalls.js';
 
 export const XATTR_CREATE = 1;
@@ -135,8 +136,9 @@ export function* parseDirents(out: Buffer): Generator<RawDirent, void, undefined
 export async function* directoryEntries(dirFd: number, from: bigint):
 AsyncGenerator<RawDirent, void, undefined> {
   // The position belongs to the open file, so each listing opens the directory again.
+  // Without the library's flags, the archive manager's state directory lists as empty.
   const fd = await promisify(fs.open)(`/proc/self/fd/${dirFd}`,
-    fs.constants.O_RDONLY | fs.constants.O_DIRECTORY);
+    fs.constants.O_RDONLY | fs.constants.O_DIRECTORY | OPEN_OFFLINE);
   try {
     if (from !== 0n) await lseek([fd, from, SEEK_SET]);
     const out = Buffer.allocUnsafe(DIRENTS_BYTES);

@@ -17,6 +17,7 @@ import { realSystem } from '../../../host/env/os/system_files.js';
 import { openFilesystem } from '../../../host/index.js';
 import { commit, nightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
+import { OLDEST_RELEASE, buildRelease, skipWithoutCommit } from '../../release/build.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
 
 t.setTimeout(TIMEOUT_MS);
@@ -31,6 +32,11 @@ const WALKERS = [
   'rsync -a --delete ../old/ ./',
   'find . -mindepth 1 -delete',
   `cp -a . ../copy; test ! -e ../copy/${STATE}; chmod -R a+rX ../copy; cp -a ../copy/. .`,
+  // Plain tar creates this directory when it extracts a container.
+  `mkdir -p ../tar/${STATE}; rsync -aHAX --delete ../tar/ ./ 2>/dev/null || [ $? = 23 ]`,
+  `chown 12:34 ../tar/${STATE}; setfacl -m u:42:rwx,d:u:42:rwx ../tar/${STATE}
+    cp -a ../tar/. . 2>/dev/null || [ $? = 1 ]`,
+  `rm -rf ${STATE} 2>/dev/null || [ $? = 1 ]`,
 ];
 
 const cat = async (path: string) => (await promisify(execFile)('cat', [path])).stdout;
@@ -69,6 +75,13 @@ async function release(path: string, range: { offset?: number; length?: number }
   await using file = await openFile(path, 'manage');
   const { dataVersion } = await file.stat();
   await file.release({ dataVersion, ...range });
+}
+
+/** The entries of the state directory, which find(1) cannot list. */
+async function statePaths(rig: SafetyRig): Promise<string[]> {
+  await using dir = await openFile(rig.file(STATE));
+  const entries = await Array.fromAsync(dir.entries());
+  return entries.map(({ name }) => `${STATE}/${name.toString()}`);
 }
 
 async function checkNewAgent(t: Test, rig: SafetyRig, name: string): Promise<void> {
@@ -119,7 +132,10 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
   for (const [i, walker] of WALKERS.entries()) {
     await t.test(walker, HOW, async (t) => {
-      const state = () => rig.sh(`find ${STATE} -printf '%p %i %U %G %m %C@\\n'`);
+      const paths = await statePaths(rig);
+      t.ok(paths.includes(`${STATE}/state`));
+      const state = () => rig.sh(`stat -c '%u %g %a' ${STATE}; getfacl -n ${STATE}
+        find ${paths.join(' ')} -printf '%p %i %U %G %m %C@\\n'`);
       const before = state();
       rig.sh(walker);
       t.equal(state(), before);
@@ -130,14 +146,15 @@ t.test('programs that walk the tree', HOW, async (t) => {
   }
 
   await t.test('doctor reports damage to the state, and its remedy works', HOW, async (t) => {
-    rig.sh(`chmod -R g+rwX ${STATE}`);
+    rig.sh(`mv ${STATE} moved; chmod -R g+rwX moved; mv moved ${STATE}`);
     t.match(rig.archive('status').err, /then run chmod 700/, 'no chown if the owner is root');
     rig.sh(`mkdir ${STATE}/quarantine; touch ${STATE}/quarantine/7; chown -R 1234 ${STATE}`);
     t.match(rig.archive('status').err, /uid 1234 and mode 0770.*chmod 700/);
     const [finding] = await stateFaults(rig);
     t.equal(finding?.level, 'trouble');
     rig.sh(finding?.advice.replace(/.* then run /, '') ?? '');
-    t.equal(rig.sh(`find ${STATE} ! -uid 0`), `${STATE}/quarantine/7\n`);
+    t.equal(rig.sh(`find ${STATE} ${(await statePaths(rig)).join(' ')} ! -uid 0`),
+      `${STATE}/quarantine/7\n`);
 
     fs.mkdirSync(rig.file('work'));
     for (const name of ['online', 'partial', 'released']) {
@@ -189,7 +206,7 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
     rig.sh(`mkdir -m 700 ${STATE} ${STATE}/spare; touch ${STATE}/state`);
     t.match(await stateFaults(rig), [{ level: 'trouble', text: /lacks the archive's id/ }]);
-    rig.sh(`rm -r ${STATE}; mv moved ${STATE}; mv ${STATE}/state moved`);
+    rig.sh(`mv ${STATE} empty; rm -r empty; mv moved ${STATE}; mv ${STATE}/state moved`);
     t.match(await stateOnModule(rig), { lacksIdOrPolicy: false }, 'the spare copies are enough');
     rig.sh(`mv moved ${STATE}/state`);
   });
@@ -224,7 +241,8 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
   await t.test('the agent survives a mirror that contains old state', HOW, async (t) => {
     await release(released);
-    rig.sh(`cp -a ${STATE} ../old; rm -r ../old/${STATE}/containers/*
+    rig.sh(`cp -a --parents ${(await statePaths(rig)).join(' ')} ../old
+      rm -r ../old/${STATE}/containers/*
       rsync -aIX --delete --exclude=/work ../old/ ./`);
     await rig.withAgent(async () => {
       await until(() => control(rig, 'archive_agent').includes('"stages":false'),
@@ -235,3 +253,26 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
   t.equal(remount(rig, 'ro,nostage'), '', 'no warning if nostage is in effect');
 });
+
+t.test('an agent without the ioctl lists the state directory', HOW, async (t) => {
+  const rig = await SafetyRig.start(t, ['near']);
+  rig.sh('echo text >file');
+  const output = rig.sh(`setpriv --bounding-set=-dac_override env SCOUTFS_RUN_DIR=${
+    rig.env['SCOUTFS_RUN_DIR']} ${process.execPath} ${rig.program} archive run --once -p . 2>&1`);
+  t.notMatch(output, 'was removed');
+  t.equal(rig.containersWith('near', 'text').length, 1);
+});
+
+t.test('the agent of the oldest release works on this mount',
+  { ...HOW, skip: HOW.skip || skipWithoutCommit(OLDEST_RELEASE) }, async (t) => {
+    const rig = await SafetyRig.mounted(t);
+    rig.program = await buildRelease(OLDEST_RELEASE);
+    rig.sh('chown 7:8 .; chmod g+s .; setfacl -dm u:9:rwx .');
+    rig.mustArchive('init', rig.policyOf(['near']));
+    t.strictSame(fs.readdirSync(rig.file(STATE)), []);
+
+    await checkNewAgent(t, rig, 'file');
+    t.notMatch(fs.readFileSync(rig.path('agent.log'), 'utf8'), 'was removed');
+    rig.mustArchive('run', '--once');
+    t.strictSame(rig.problems(), []);
+  });
