@@ -16,6 +16,7 @@ import { makePublicDir } from '../env/os/rundir.js';
 import { realSystem } from '../env/os/system_files.js';
 import { removeFile } from '../env/os/whole_file.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { CORRUPT_SUFFIX } from '../tools/dump/file.js';
 import { recordFields, writeRecord } from './health_records.js';
 import type { ToolIo } from './io.js';
 
@@ -88,7 +89,8 @@ export class DumpSchedule {
     if (last === null || periodSecOf(last) <= TIMER_GAP_SEC) return null;
     if (nowSec < last.endSec || nowSec >= dueSecOf(last)) return null;
 
-    const isAtDestination = [last.path, dirname(last.path)].includes(destination);
+    const isAtDestination = [last.path, dirname(last.path)].includes(destination) ||
+      last.path === destination + CORRUPT_SUFFIX;
     return isAtDestination && fs.existsSync(last.path) ? last : null;
   }
 

@@ -105,8 +105,11 @@ async function saveAs({ path, force = false }: DumpRequest, io: CommandIo, meta:
   if (path === '-' && process.stdout.isTTY) {
     throw new UsageError('refusing to write a dump to a terminal');
   }
-  const dumped = await withDumpOutput(io.env, path, meta.path, force, dump);
-  return { dumped, path, began };
+  const written = await withDumpOutput(io.env, path, meta.path, force, dump, isCorrupt);
+  if (written.path !== path) {
+    io.err(`${WARNING}${path} was kept, and the dump of the corrupt volume is ${written.path}`);
+  }
+  return { dumped: written.result, path: written.path, began };
 }
 
 /** Adds the dump to a directory, and removes old ones. */

@@ -87,9 +87,9 @@ t.test('dumps and loads', async (t) => {
   t.notOk(readdirSync(dir).some((name) => name.startsWith('scoutfs-dump-')));
   t.equal((await run('check', '-q', 'm2', 'd2')).status, 0);
 
-  const loadUnchecked = async (status: number): Promise<string> => {
+  const loadUnchecked = async (status: number, name = 'out'): Promise<string> => {
     t.equal((await run('dump-metadata', '--no-check', 'm', 'out')).status, status);
-    return (await run('load-metadata', '--create', 'out', `meta${status}`, `data${status}`)).stderr;
+    return (await run('load-metadata', '--create', name, `meta${status}`, `data${status}`)).stderr;
   };
   const warnings = await loadUnchecked(0);
   t.match(warnings, /--no-check; run scoutfs check/);
@@ -98,5 +98,21 @@ t.test('dumps and loads', async (t) => {
   const { sb } = await readOfflineSuper(meta);
   await meta.write(sb.fsRoot.ref.blkno * BLOCK_LG_SIZE + 4096, Buffer.alloc(4096, 1));
   await meta.close();
-  t.match(await loadUnchecked(1), /was corrupt when it was dumped \(1 errors/);
+  const good = readFileSync('out');
+  t.match(await loadUnchecked(1, 'out.corrupt'), /was corrupt when it was dumped \(1 errors/);
+
+  for (const words of [['-q', 'm', 'out'], ['-f', 'm', 'out'], ['m', 'link']]) {
+    t.match(await run('dump-metadata', ...words), { status: 1, stderr: /\/out\.corrupt\n/ });
+  }
+  t.match(JSON.parse((await run('dump-metadata', '--json', 'm', 'out')).stdout),
+    { file: /\/out\.corrupt$/ });
+  writeFileSync('out.corrupt', 'notes');
+  await refused(/out\.corrupt: exists and is not a dump/, 2, 'dump-metadata', 'm', 'out');
+  t.equal(readFileSync('out.corrupt', 'utf8'), 'notes');
+  t.ok(readFileSync('out').equals(good), 'no dump of the corrupt volume replaces the good one');
+
+  writeFileSync('empty', '');
+  for (const name of ['empty', 'unused']) {
+    t.match(await run('dump-metadata', 'm', name), { status: 1, stdout: ` to ${name}, ` });
+  }
 });

@@ -43,12 +43,12 @@ Promise<object> {
     throw errnoError('EEXIST', `${printable(path)} already exists; give --to another name`);
   }
   let doneBytes = 0;
-  const target = await fetchDump(recovery, dump, (chunks) => {
+  const target = await fetchDump(recovery, dump, async (chunks) => {
     if (doneBytes > 0 && (stats === null || stats?.isFIFO() === true)) {
       throw errnoError('EIO', 'the output is incomplete; to try other targets, write to a file');
     }
     doneBytes = 0;
-    return withDumpOutput(io.env, path, null, null, async (sink) => {
+    await withDumpOutput(io.env, path, null, null, async (sink) => {
       for await (const chunk of chunks) {
         recovery.progress.update('fetching', doneBytes += chunk.length, dump.bytes, 'bytes');
         await sink.write(chunk);

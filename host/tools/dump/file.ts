@@ -3,8 +3,9 @@
  *
  * An incomplete dump never has the requested name: it is written to a temporary file in the same
  * directory and renamed once it is durable. An existing file is replaced only if it is a dump,
- * because other commands take a device in this argument position. A dump is verified in full before
- * it is used, so input from a pipe is first copied to a temporary file.
+ * because other commands take a device in this argument position, and never by the dump of a
+ * corrupt volume. A dump is verified in full before it is used, so input from a pipe is first
+ * copied to a temporary file.
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
@@ -25,6 +26,7 @@ import { bytesText, hex16 } from '../../util/text.js';
 const STDIN = 0;
 const STDOUT = 1;
 const PIPE = '-';
+export const CORRUPT_SUFFIX = '.corrupt';
 /** Retry delay for a non-blocking pipe that is not ready. */
 const FULL_PIPE_MS = 5;
 const COPY_BYTES = 1 << 20;
@@ -47,6 +49,12 @@ const SIGNAL_NRS = { SIGINT: 2, SIGTERM: 15, SIGHUP: 1 };
  * @returns the size of that file; null if nothing is to be removed
  */
 export type MakeRoom = (roomBytes: number) => number | null;
+
+interface Written<T> {
+  result: T;
+  /** The requested path, unless the dump has got another name. */
+  path: string;
+}
 
 export const isOutOfSpace = (e: unknown): boolean =>
   ['ENOSPC', 'EDQUOT'].includes(asScoutfsError(e).errno);
@@ -261,20 +269,38 @@ class NewFile {
 
 /** Runs `fn` with a new file in `dir`, whose name may depend on the result. */
 export async function withDumpIn<T>(env: Env, dir: string, fn: (sink: DumpSink) => Promise<T>,
-  nameOf: (result: T) => string, shown = dir, makeRoom?: MakeRoom): Promise<T> {
+  nameOf: (result: T) => string | Promise<string>, shown = dir, makeRoom?: MakeRoom): Promise<T> {
   const file = new NewFile(env, dir, shown, makeRoom);
   try {
     const result = await fn(file);
-    await file.finish(nameOf(result));
+    await file.finish(await nameOf(result));
     return result;
   } finally {
     file.close();
   }
 }
 
-function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>): Promise<T> {
-  if (path.endsWith('/')) refuse(`${path}: no such directory; specify a file`);
-  return withDumpIn(env, dirname(path), fn, () => basename(path), path);
+/** The name for the dump of a corrupt volume. What `path` has may be the last good dump. */
+async function pathForCorrupt(env: Env, path: string): Promise<string> {
+  if ((fs.statSync(path, { throwIfNoEntry: false })?.size ?? 0) === 0) return path;
+
+  const other = path + CORRUPT_SUFFIX;
+  const stat = fs.statSync(other, { throwIfNoEntry: false });
+  if (stat !== undefined) await checkReplaceable(env, other, stat, null);
+  return other;
+}
+
+async function writeFile<T>(env: Env, given: string, fn: (sink: DumpSink) => Promise<T>,
+  isCorrupt?: (result: T) => boolean): Promise<Written<T>> {
+  if (given.endsWith('/')) refuse(`${given}: no such directory; specify a file`);
+  const wanted = fs.existsSync(given) ? fs.realpathSync(given) : given;
+
+  let path = wanted;
+  const result = await withDumpIn(env, dirname(wanted), fn, async (dumped) => {
+    if (isCorrupt?.(dumped) === true) path = await pathForCorrupt(env, wanted);
+    return basename(path);
+  }, given);
+  return { result, path: path === wanted ? given : path };
 }
 
 /**
@@ -284,22 +310,24 @@ function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>
  * @throws BAD_DUMP_FILE (EINVAL), DUMP_FILE_IO
  */
 export async function withDumpOutput<T>(env: Env, path: string, source: string | null,
-  force: boolean | null, fn: (sink: DumpSink) => Promise<T>): Promise<T> {
-  if (path === PIPE) {
-    return fn({ write: (bytes) => writeAll(env, STDOUT, 'standard output', bytes) });
-  }
+  force: boolean | null, fn: (sink: DumpSink) => Promise<T>, isCorrupt?: (result: T) => boolean):
+Promise<Written<T>> {
+  const writeTo = async (fd: number, name: string): Promise<Written<T>> =>
+    ({ result: await fn({ write: (bytes) => writeAll(env, fd, name, bytes) }), path });
+  if (path === PIPE) return writeTo(STDOUT, 'standard output');
+
   const stat = fs.statSync(path, { throwIfNoEntry: false });
-  if (stat === undefined) return writeFile(env, path, fn);
+  if (stat === undefined) return writeFile(env, path, fn, isCorrupt);
   const from = source === null ? null : fs.statSync(source);
   if (stat.ino === from?.ino && stat.dev === from.dev) {
     refuse(`${path}: is the device being dumped; specify another file`);
   }
   await checkReplaceable(env, path, stat, force);
-  if (stat.isFile()) return writeFile(env, fs.realpathSync(path), fn);
+  if (stat.isFile()) return writeFile(env, path, fn, isCorrupt);
   // A named pipe, or /dev/null.
   const fd = fs.openSync(path, 'w');
   try {
-    return await fn({ write: (bytes) => writeAll(env, fd, path, bytes) });
+    return await writeTo(fd, path);
   } finally {
     fs.closeSync(fd);
   }
