@@ -1,7 +1,8 @@
 /**
- * Warnings about policies that are valid but probably mistaken.
+ * Policies that are valid but probably mistaken: their warnings, and the refusal of a new one.
  */
 import t from 'tap';
+import { refuseNewMistakes } from '../../host/archiver/policy/mistakes.js';
 import { compileRules } from '../../host/archiver/policy/policy.js';
 import { policyWarnings } from '../../host/archiver/policy/warnings.js';
 import type { PolicyFile } from '../../host/archiver/commands/setup.js';
@@ -26,6 +27,12 @@ function warningsOf(match: string, more = ''): Promise<string[]> {
   return s.clock.until(policyWarnings(policyWith(match, more), s.mount.volume(), MOUNTS));
 }
 
+/** @returns the message, or 'accepted' */
+function verdictOn(file: PolicyFile, stored?: PolicyFile): Promise<string> {
+  return s.clock.until(refuseNewMistakes(file, stored?.policy ?? null, s.mount.volume(), MOUNTS))
+    .then(() => 'accepted', (e: unknown) => (e as Error).message);
+}
+
 t.test('a suspicious pattern is named, with what to write instead', async (t) => {
   const mount = (dir: string, fix: string): string => `starts with the mount point '${dir}', but `
     + `patterns start at the root of the volume: write '${fix}'`;
@@ -35,7 +42,8 @@ t.test('a suspicious pattern is named, with what to write instead', async (t) =>
     `is one pattern, not a list: write ${fix}, or \\, for a comma in a name`;
   const table: [pattern: string, warning: string][] = [
     ['/mnt/a/index/**', mount('/mnt/a', 'index/**')],
-    ['mnt/a/index/', mount('/mnt/a', 'index/**')],
+    ['mnt/a/index/', `${mount('/mnt/a', 'index/**')}, or './mnt/a/index/' for a directory of `
+      + 'that name'],
     ['/mnt/a', mount('/mnt/a', '**')],
     ['/data/*.db', mount('/data', '*.db')],
     ['/mnt/a/bound/cache/', mount('/mnt/a/bound', 'home/ann/cache/**')],
@@ -57,7 +65,9 @@ t.test('a suspicious pattern is named, with what to write instead', async (t) =>
 
 t.test('intended patterns cause no warning', async (t) => {
   for (const pattern of ['index/', 'index/**', '/index/*', 'home/*', '**', 'notes', 'absent',
-    '**/core', '**/*.{tmp,bak}', 'a[,.]b', 'a\\,b', 'Smith, J/', 'data/*.db', '/mnt/ab/']) {
+    '**/core', '**/*.{tmp,bak}', 'a[,.]b', 'a\\,b', 'Smith, J/', 'data/*.db', '/mnt/ab/',
+    './mnt/a/', './', './notes', '**/.git/', '{a/b,c}/', 'a{/b,/c}', '{a/,}b']) {
+    t.equal(await verdictOn(policyWith(`'${pattern}'`)), 'accepted', pattern);
     t.strictSame(await warningsOf(`'${pattern}'`), [], pattern);
   }
   const file = { paths: [Buffer.from('a,b')], size: 1, uid: 0, gid: 0, project: 0 };
@@ -70,5 +80,44 @@ t.test('a keep under a day', async (t) => {
   }
   for (const keep of ['1d', 'never', 'forever']) {
     t.strictSame(await warningsOf('x', `keep: ${keep}`), [], keep);
+  }
+});
+
+t.test('a new pattern that can never match is refused', async (t) => {
+  for (const pattern of ['/mnt/a/index/**', 'mnt/a/index/', 'index', '“x/**”', '*.tmp,*.bak',
+    '.', 'home/./ann/', '{index/,data/}', 'home/{ann/,bob}', '{/index,/data}/**']) {
+    const file = policyWith(`["ok/", "${pattern}"]`);
+    t.match(await verdictOn(file), `rule 2: pattern '${pattern}' `);
+    t.match(await verdictOn(file, policyWith('other')), 'rule 2: ', 'in a change');
+    t.equal(await verdictOn(policyWith(`["${pattern}", "new/"]`, 'keep: 9d'), file), 'accepted',
+      'the stored policy has it');
+  }
+  t.equal(await verdictOn(policyWith('"**/cache"')), 'accepted', 'it can match files too');
+});
+
+t.test('a new after above keep is refused', async (t) => {
+  const policy = (text: string): PolicyFile =>
+    readPolicy(Buffer.from(`targets: {a: {folder: /a}}\n${text}`), 'policy');
+  const slow = (after: string, copies = 'a'): string =>
+    `rules: [{uid: 1, copies: [${copies}], after: ${after}}, {copies: [a]}]\n`;
+  const table: [wanted: string, stored: string | null, isAccepted: boolean][] = [
+    ['after: 30d', null, true],
+    ['after: 31d', null, false],
+    ['after: 9y\nkeep: forever', null, true],
+    ['keep: 1m', null, false],
+    [slow('31d'), null, false],
+    [slow('31d', ''), null, true],
+    ['rules: [{copies: []}]\nkeep: 1m', null, true],
+    [slow('31d'), '', false],
+    [slow('31d'), `${slow('31d')}keep: forever`, false],
+    [`${slow('40d')}recall: range`, slow('40d'), true],
+    [`${slow('40d')}keep: 35d`, slow('40d'), true],
+    [`${slow('40d')}keep: 20d`, slow('40d'), false],
+    [slow('50d'), slow('40d'), false],
+  ];
+  for (const [wanted, stored, isAccepted] of table) {
+    t.match(await verdictOn(policy(wanted), stored === null ? undefined : policy(stored)),
+      isAccepted ? /^accepted$/ : /^after \(\w+\) is longer than keep \(\w+\)/,
+      JSON.stringify([wanted, stored]));
   }
 });

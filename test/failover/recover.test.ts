@@ -21,7 +21,7 @@ t.test('recover', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, asyn
 
   await host.install();
   await host.run(`scoutfs setup ${sparseDevices('old')} --target /dev/mapper/near \
-      --kit /dev/mapper/kit ${DIR}
+      --same-disk --kit /dev/mapper/kit ${DIR}
     cd ${DIR}; seq 100000 >released; echo online >online
     scoutfs archive copy .; scoutfs archive release released`);
   const manifest = await host.run(MANIFEST);

@@ -109,7 +109,7 @@ t.test('a recovery with a lost target', { skip }, async (t) => {
     says "archive takeover -p $DIR"; says "near2 is lost.* > FILE"
     truncate -s 64G /backup/{meta,data}
     setup 0 -n --from-kit $KIT --meta /backup/meta --data /backup/data /mnt/third
-    says 'same file system as /backup/data'
+    says 'same disk as /backup/data'
     grep '^# scoutfs-revision:' $POLICY
     sed '/^|   near2:/,+1d; s/^sha256:.*/sha256: edited/' $KIT >edited
     setup 4 --from-kit edited $DIR; says "keeps its policy, which also has 'near2:'"
@@ -250,4 +250,53 @@ t.test('unsafe directory targets are refused before any change', { skip }, async
     echo 'server:/export /nfs nfs defaults' >>/etc/fstab
     refuses '/nfs is not mounted' --target /nfs/near
     mount --bind /backup /nfs; setup 0 -n --meta /dev/meta --data /dev/data --target /nfs/near $DIR`);
+});
+
+t.test('a new archive needs a target on another disk', { skip: skipDisk }, async (t) => {
+  passes(t, DISK + String.raw`
+    truncate -s 9G /disk/meta; truncate -s 128M /disk/data
+    OWN="--meta /disk/meta --data /disk/data"
+    refuses() { setup 1 "$@" $DIR; says 'near.* on the same disk as .* --same-disk'; }
+    refuses --images /disk --target /disk/near; absent /disk/{near,meta.img} $CONFIG $KIT
+    refuses $OWN --target /disk/near --target /disk/other
+    refuses --meta /disk/meta --data /dev/data --target /disk/near
+    echo 'targets: {near: {folder: /disk/near}, far: {folder: /backup/far}}' | tee both >policy
+    echo 'rules: [{match: "a/**", copies: [near]}, {copies: [near, far]}]' >>policy
+    refuses $OWN --policy policy
+    setup 0 -n $OWN --policy both $DIR; says 'warning: /disk/near is on the same disk'
+
+    d=$(losetup -f --show /disk/data); trap 'losetup -d $d' EXIT
+    refuses --meta /dev/meta --data $d --target /disk/near
+
+    mkdir /tmp/trial; mount --bind /disk /tmp/trial
+    setup 0 -n --meta /tmp/trial/meta --data /tmp/trial/data --target /tmp/trial/near $DIR
+
+    scoutfs mkfs -Q 0,127.0.0.1,12345 /disk/{meta,data}
+    refuses $OWN --target /disk/near; absent /disk/near $KIT
+    setup 3 $OWN --target /disk/near --same-disk $DIR
+    umount $DIR; setup 3 $OWN --target /disk/near $DIR`);
+});
+
+t.test('a target on another partition of the disk', { skip: skipDisk }, async (t) => {
+  passes(t, String.raw`
+    truncate -s 1G /scratch/disk; disk=$(losetup -f --show -P /scratch/disk)
+    trap 'losetup -d $disk' EXIT
+    for nr in 1 2; do
+      addpart $disk $nr $((nr << 19)) $((1 << 19))
+      mknod /dev/part$nr b $(tr : ' ' </sys/class/block/$(basename $disk)p$nr/dev)
+    done
+    mkfs.ext4 -q /dev/part1; mkdir /disk; mount /dev/part1 /disk
+    setup 1 --meta /dev/meta --data /dev/part2 --target /disk/near $DIR; says 'same disk as /dev/part2'
+    setup 0 -n --meta /dev/meta --data /dev/data --target /disk/near $DIR; omits 'same disk'`);
+});
+
+t.test('a mistaken policy is refused before any change', { skip }, async (t) => {
+  passes(t, String.raw`
+    refuses() {
+      printf 'targets: {near: {folder: /backup/near}}\n%s\n' "$1" >policy
+      setup 1 --meta /dev/meta --data /dev/data --policy policy $DIR; says "$2"
+      cmp -n 1M /dev/meta /dev/zero; absent $CONFIG/policy.yaml $KIT
+    }
+    refuses 'after: 31d' 'longer than keep'
+    refuses "rules: [{match: $DIR/a/, copies: []}, {copies: [near]}]" 'starts with the mount point'`);
 });

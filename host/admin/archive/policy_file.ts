@@ -7,7 +7,8 @@ import type { LocationOptions, MountedVolume, Policy, PolicyFile, TargetSpec }
   from '../../archiver.js';
 import {
   MARKER_KEY, POLICY_BYTES_MAX, State, checkPolicySize, keyFileWarnings, parsePolicy,
-  policyWarnings, readOrigin, readPolicy, unmaintainedLimits, withoutRevisionLine,
+  policyWarnings, readOrigin, readPolicy, refuseNewMistakes, unmaintainedLimits,
+  withoutRevisionLine,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
@@ -117,6 +118,13 @@ Promise<string[]> {
   }
   for (const warning of warnings) io.err(WARNING + warning);
   return warnings;
+}
+
+/** For a policy that is not part of a recovery. @param stored the one that it would replace */
+export async function checkNewPolicy(file: PolicyFile, stored: Policy | null,
+  volume: MountedVolume): Promise<void> {
+  const { fsid } = await volume.stat();
+  await refuseNewMistakes(file, stored, volume, possibleMountsOf(fsid));
 }
 
 const hasMarker = (dir: string): boolean => fs.existsSync(join(dir, MARKER_KEY));

@@ -14,7 +14,7 @@ import { dirname, resolve } from 'node:path';
 import type { Policy, PolicyFile, TargetEffects } from '../../archiver.js';
 import {
   Context, archiveOn, editableCopy, hasArchivedObjects, openMountedVolume, openTarget,
-  checkLifecycle, testNewTargets,
+  checkLifecycle, refuseNewMistakes, testNewTargets,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
@@ -25,7 +25,7 @@ import { shellWord } from '../../util/text.js';
 import { effectsOf, warningLog } from '../archive/effects.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { readKit, recipientsIn, saveKit, writeKit } from '../archive/kit_file.js';
-import { checkNewFolder, createFolders, locationOptionsOf, readPolicyFile }
+import { checkNewFolder, checkNewPolicy, createFolders, locationOptionsOf, readPolicyFile }
   from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
 import type { Kit } from '../kit/kit_format.js';
@@ -39,7 +39,7 @@ import { differenceFromWanted, generatePolicy, identityPathOf, withOptionAdvice 
   from './policy.js';
 import type { ArchivePlan, Stored } from './stored_archive.js';
 import { namesOf, storedArchive } from './stored_archive.js';
-import { targetFindings } from './target_checks.js';
+import { checkSeparateDisk, targetFindings } from './target_checks.js';
 import type { VolumePlan } from './volume.js';
 
 /** @param givenFiles the contents of key files that are not installed yet, by their paths */
@@ -206,6 +206,18 @@ async function createArchive(s: Setup, given: PolicyFile): Promise<void> {
   await host.startAgent(volume.ident);
 }
 
+/** The refusals that an existing archive and a recovery do not get. */
+async function checkNewArchive(s: Setup, v: VolumePlan, file: PolicyFile): Promise<void> {
+  if (!s.args.flag('same-disk')) checkSeparateDisk(file.policy, v);
+  if (v.isNew) {
+    await refuseNewMistakes(file, null, null, [{ dir: s.dir, root: '/' }]);
+    return;
+  }
+
+  await using volume = await openMountedVolume(s.dir);
+  await checkNewPolicy(file, null, volume);
+}
+
 /** @param isKnown false for a volume that is not mounted, and so may have an archive */
 async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: boolean,
   wanted: WantedPolicy): Promise<ArchivePlan> {
@@ -213,11 +225,15 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   const [path, kit] = [policyPathOf(s), kitPathOf(s)];
   if (file.policy.targets.length === 0) refuse('the policy has no targets: add one');
   let found = stored;
-  const check = (): void => {
-    if (found !== null) checkStoredPolicy(s, found, wanted);
-    else checkOfflineIdentity(s, null, presentKit(s, null));
+  const check = async (): Promise<void> => {
+    if (found !== null) {
+      checkStoredPolicy(s, found, wanted);
+      return;
+    }
+    checkOfflineIdentity(s, null, presentKit(s, null));
+    await checkNewArchive(s, v, file);
   };
-  if (stored !== null) check();
+  if (stored !== null) await check();
   const isWritten = fs.existsSync(path) || stored !== null;
   const difference = isWritten && stored === null
     ? differenceFromWanted(readPolicyFile(path).text, wanted) : null;
@@ -229,7 +245,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
     await checkUnclaimed(s, v, wanted);
     checkDistinct(testable);
   }
-  if (stored === null && isKnown) check();
+  if (stored === null && isKnown) await check();
   const ifNew = isKnown ? '' : ', unless the volume has an archive';
   const prepare: Step[] = [
     { name: 'targets', text: `Test writing to ${namesOf(file.policy)}${ifNew}`,
@@ -264,7 +280,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
     text: "Compare the options with the volume's policy, if it has one",
     run: async () => {
       found = await storedArchive(s);
-      check();
+      await check();
     } };
   return { beforeVolume: [], afterMount: [compare, ...prepare, ...create] };
 }

@@ -14,7 +14,7 @@ import type { ChangeOptions, KeepChange } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { errnoError } from '../../observe/errors.js';
 import { outdatedKitText } from '../archive/kit_file.js';
-import { checkPolicyFile, createFolders } from '../archive/policy_file.js';
+import { checkNewPolicy, checkPolicyFile, createFolders } from '../archive/policy_file.js';
 import type { ToolIo } from '../io.js';
 import { holdText, keepChangeText } from '../operations/keep_text.js';
 import { publishingTargets } from '../operations/no_targets.js';
@@ -91,6 +91,7 @@ export async function changePolicy(ctx: Context, volume: MountedVolume, file: Po
   const outdated = await outdatedText(ctx, file);
   if (outdated !== null) throw errnoError('EBUSY', outdated);
 
+  await checkNewPolicy(file, ctx.policy, volume);
   const warnings = await checkPolicyFile(file, volume, io);
   const added = await newTargets(ctx, policy);
   const { permit, warnings: notes } = await checkPolicyChange(ctx, text, added, o);

@@ -2,8 +2,7 @@
  * Finds the targets that would not protect a site. `setup` and every later change of the policy
  * share these checks. Only `setup` refuses: scripts rely on the others to accept such a policy.
  */
-import * as fs from 'node:fs';
-import type { MountedVolume, TargetSpec } from '../../archiver.js';
+import type { MountedVolume, Policy, TargetSpec } from '../../archiver.js';
 import { dumpSettingsOf, exposesFiles } from '../../archiver.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
@@ -12,7 +11,8 @@ import { printable } from '../../util/text.js';
 import { isOnLocalDisk } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import type { Devices } from './plan.js';
-import { futurePath, isInside, nearestExisting } from './plan.js';
+import { futurePath, isInside, refuse } from './plan.js';
+import { backingOf, isOnSameDisk } from './same_disk.js';
 
 const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
 const CONTROL_WAIT_MS = 5000;
@@ -67,10 +67,31 @@ function* deviceFindings({ name, folder }: Directory, { devices, isNewVolume }: 
       + 'choose a permanent directory');
   }
 
-  const deviceOf = (path: string): number => fs.statSync(nearestExisting(path)).dev;
-  const isBesideData = deviceOf(data) === deviceOf(folder);
-  if ((isNew || isNewVolume === true) && isBesideData && !isBlockDevice(data)) {
-    yield warning(`${folder} is on the same file system as ${data}, and would be lost with it`);
+  if (!isNew && isNewVolume !== true) return;
+  const beside = [data, meta].find((device) => isOnSameDisk(folder, device));
+  if (beside !== undefined) {
+    yield warning(`${folder} is on the same disk as ${beside}, and would be lost with it`);
+  }
+}
+
+/**
+ * For a new archive. Either device counts: without the metadata, the data device is of no use.
+ * @throws if the files of a rule would be lost with one disk, unless the volume is only a trial
+ */
+export function checkSeparateDisk({ targets, rules }: Policy, { meta, data }: Devices): void {
+  const directories = targets.filter((spec) => spec.kind === 'folder');
+  for (const device of [data, meta]) {
+    if (isTemporary(backingOf(device))) continue;
+
+    const beside = directories.filter(({ folder }) => isOnSameDisk(folder, device))
+      .map(({ name }) => name);
+    const rule = rules.find(({ copies }) =>
+      copies.length > 0 && copies.every((name) => beside.includes(name)));
+    if (rule === undefined) continue;
+
+    refuse(`target ${rule.copies.join(', ')} is on the same disk as ${device}, so one failure `
+      + 'would lose files and all their copies: copy them to other storage too, or accept that '
+      + 'with --same-disk');
   }
 }
 

@@ -58,7 +58,7 @@ const PROTECTION: Record<string, (was: Setting, now: Setting) => boolean> = {
   url: (was, now) => String(was).startsWith('https:') && String(now).startsWith('http:'),
 };
 
-function durationText(ms: number): string {
+export function durationText(ms: number): string {
   const [unit, size] = TIME_UNITS.find(([, each]) => ms >= each && ms % each === 0) ?? ['s', 1000];
   return `${ms / size}${unit}`;
 }

@@ -1,126 +1,20 @@
 /**
- * Finds what is valid in a policy but probably not what its author meant. A pattern that never
- * matches is dangerous, because its files silently fall under a later rule.
- *
- * Every warning names the pattern and what to write instead. The volume is only read, and the
- * search for directories is bounded, so a large volume can have a directory that is not found.
+ * Finds what is valid in a policy but probably not what its author meant. `mistakes.ts` refuses a
+ * part of that in a new policy; a stored or recovered one only gets these warnings.
  */
 import type { Volume } from '../volume/volume.js';
-import { globMatcher } from './glob.js';
-import { writtenPatterns } from './parser.js';
+import type { MountPoint } from './pattern_check.js';
+import { patternFindings } from './pattern_check.js';
 import type { Policy } from './policy.js';
 import { downloadWarning } from './read_keys.js';
 import { lockWarnings } from './s3_options.js';
-import { quote } from './yaml.js';
 
 const DAY_MS = 86_400_000;
-/** For all patterns together. Patterns without wildcards do not count. */
-const ENTRIES_MAX = 2000;
-const WILDCARD = /[*?[{\\]/;
-
-export interface MountPoint {
-  dir: string;
-  /** The directory of the volume that is mounted there: `/`, unless it is a bind mount. */
-  root: string;
-}
-
-/** Splits at the commas that are not escaped or in braces or brackets. */
-function splitAtCommas(text: string): string[] {
-  const parts = [''];
-  let depth = 0;
-  for (const [token] of text.matchAll(/\\.|\[[^\]]*\]|./gs)) {
-    depth += token === '{' ? 1 : token === '}' ? -1 : 0;
-    parts.push(...token === ',' && depth === 0 ? [''] : [(parts.pop() ?? '') + token]);
-  }
-  return parts.map((part) => part.trim());
-}
-
-/** The leading components of a pattern that have no wildcard. */
-function literalPart(pattern: string): string[] {
-  const names = pattern.split('/');
-  const end = names.findIndex((name) => WILDCARD.test(name));
-  return end < 0 ? names : names.slice(0, end);
-}
-
-class PatternChecker {
-  private entriesLeft = ENTRIES_MAX;
-
-  constructor(private readonly volume: Volume, private readonly mounts: readonly MountPoint[]) {}
-
-  /** @param pattern `written` as the parser has normalized it @returns why it is suspicious */
-  async check(written: string, pattern: string): Promise<string | null> {
-    // The parser accepts these, because stored policies can have them.
-    if (/^[“”„‘’]/.test(written)) return 'has typographic quotes; use straight ones (")';
-    return await this.checkCommas(written, pattern) ??
-      await this.checkMountPoint(written, pattern) ?? await this.checkDirectory(written, pattern);
-  }
-
-  private async checkCommas(written: string, pattern: string): Promise<string | null> {
-    const parts = splitAtCommas(written);
-    const literal = literalPart(pattern).join('/');
-    if (parts.length === 1 || (literal.includes(',') && await this.typeOf(literal) !== null)) {
-      return null;
-    }
-    return `is one pattern, not a list: write [${parts.filter((part) => part !== '').map(quote)
-      .join(', ')}], or \\, for a comma in a name`;
-  }
-
-  private async checkMountPoint(written: string, pattern: string): Promise<string | null> {
-    const [mount] = this.mounts.filter(({ dir }) => `/${pattern}/`.startsWith(`${dir}/`))
-      .sort((a, b) => b.dir.length - a.dir.length);
-    if (mount === undefined) return null;
-    // A volume on /data can have a directory `data`.
-    if (!written.startsWith('/') && await this.typeOf(mount.dir.slice(1)) !== null) return null;
-    const rest = pattern.slice(mount.dir.length) || '**';
-    return `starts with the mount point ${quote(mount.dir)}, but patterns start at the root of `
-      + `the volume: write ${quote(`${mount.root}/${rest}`.replace(/^\/+/, ''))}`;
-  }
-
-  private async checkDirectory(written: string, pattern: string): Promise<string | null> {
-    // A last component such as `*` or `*.d` is meant for files, whatever else it matches.
-    if (/[*?][^/]*$/.test(pattern)) return null;
-    const directory = await this.findDirectory(pattern);
-    return directory === null ? null : `names the directory ${quote(directory)}, but matches only `
-      + `files: write ${quote(`${written}/`)} for the files below it`;
-  }
-
-  /** Breadth first, from the literal part of the pattern. */
-  private async findDirectory(pattern: string): Promise<string | null> {
-    const start = literalPart(pattern).join('/');
-    if (start === pattern) return await this.typeOf(start) === 'directory' ? start : null;
-    const matches = globMatcher(pattern);
-    const depthMax = pattern.includes('**') ? Infinity : pattern.split('/').length;
-    const queue = [start];
-    for (const parent of queue) {
-      if (this.entriesLeft <= 0) break;
-      await using directory = await this.volume.openPath(parent || '.').catch(() => null);
-      if (directory?.posix.type !== 'directory') continue;
-      for await (const { name } of directory.entries()) {
-        if (--this.entriesLeft < 0) break;
-        const path = parent === '' ? name.toString() : `${parent}/${name.toString()}`;
-        if (matches(path) && await this.typeOf(path) === 'directory') return path;
-        if (path.split('/').length < depthMax) queue.push(path);
-      }
-    }
-    return null;
-  }
-
-  private async typeOf(path: string): Promise<string | null> {
-    await using inode = await this.volume.openPath(path).catch(() => null);
-    return inode?.posix.type ?? null;
-  }
-}
 
 /** @param text the text that `policy` was parsed from @param mounts of this volume */
 export async function policyWarnings({ policy, text }: { policy: Policy; text: string },
   volume: Volume, mounts: readonly MountPoint[]): Promise<string[]> {
-  const warnings: string[] = [];
-  const checker = new PatternChecker(volume, mounts);
-  for (const { rule, written, pattern } of writtenPatterns(text)) {
-    // An unreadable directory must not prevent a change of the policy.
-    const why = await checker.check(written, pattern).catch(() => null);
-    if (why !== null) warnings.push(`rule ${rule + 1}: pattern ${quote(written)} ${why}`);
-  }
+  const warnings = (await patternFindings(text, volume, mounts)).map((finding) => finding.text);
   if (policy.keepMs !== null && policy.keepMs < DAY_MS) {
     warnings.push('keep is less than a day, so the copies of deleted and overwritten files can be '
       + "gone before the mistake is noticed: write 'keep: 30d', or 'keep: forever' to delete "

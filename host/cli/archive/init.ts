@@ -1,7 +1,7 @@
 /**
  * `scoutfs archive init POLICY`: the options and the output of `admin/operations/init.ts`.
  */
-import { NO_LIFECYCLE_RULES, locationOptionsOf, readPolicyFile }
+import { NO_LIFECYCLE_RULES, checkNewPolicy, locationOptionsOf, readPolicyFile }
   from '../../admin/archive/policy_file.js';
 import { initVolume } from '../../admin/operations/init.js';
 import { warnOfTargets } from '../../admin/setup/policy_change.js';
@@ -18,6 +18,7 @@ export const initCommand = archiveCommand({
   run: async (args, io) => {
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
+    await checkNewPolicy(file, null, volume);
     const { archiveId: id, warnings } =
       await initVolume(hostOf(volume, io), file, locationOptionsOf(args));
     warnings.push(...await warnOfTargets(volume, file, [], io));

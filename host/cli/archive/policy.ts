@@ -3,7 +3,7 @@
  * of a file needs no archive, so a policy can be tried before `init`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
-import { NO_LIFECYCLE_RULES, checkPolicyFile, locationOptionsOf, readPolicyFile }
+import { NO_LIFECYCLE_RULES, checkNewPolicy, checkPolicyFile, locationOptionsOf, readPolicyFile }
   from '../../admin/archive/policy_file.js';
 import { keepChangeText } from '../../admin/operations/keep_text.js';
 import { changePolicy, outdatedText, printChanges, warnOfOldFile, warnOfTargets }
@@ -22,11 +22,12 @@ import { amountText, archiveCommand, openVolume, unreleasableTexts, withArchive,
 async function showDryRun(volume: MountedVolume, file: PolicyFile, io: CommandIo):
 Promise<number> {
   const { policy } = file;
-  const warnings = await checkPolicyFile(file, volume, io);
   await using ctx = await Context.open(effectsOf(volume, io)).catch((e: unknown) => {
     if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
     return null;
   });
+  await checkNewPolicy(file, ctx?.policy ?? null, volume);
+  const warnings = await checkPolicyFile(file, volume, io);
   const changes = ctx === null ? [] : printChanges(ctx, file, io);
   warnings.push(...warnOfOldFile(file, changes, io));
   warnings.push(...await warnOfTargets(volume, file, ctx?.policy.targets ?? [], io));

@@ -122,8 +122,9 @@ t.test("the manager's state survives a cleanup, and the targets can restore it",
     rig.sh('seq 100000 >file');
     rig.mustArchive('run', '--once');
     rig.mustArchive('release', file);
-    t.equal(rig.sh(`find . .scoutfs-archive -type f -empty -print -delete
-      find . .scoutfs-archive -empty -delete`), '');
+    // Under another name it is listed, as it is by upstream's module.
+    t.equal(rig.sh(`mv .scoutfs-archive listed; find . -type f -empty -print -delete
+      find . -empty -delete; mv listed .scoutfs-archive`), '');
 
     const removeLedgers = 'find .scoutfs-archive/containers -type f -delete';
     rig.sh(removeLedgers);
@@ -137,7 +138,7 @@ t.test("the manager's state survives a cleanup, and the targets can restore it",
       'so does the agent');
 
     rig.mustArchive('release', file);
-    rig.sh('rm -r .scoutfs-archive');
+    rig.sh('mv .scoutfs-archive listed; rm -r listed');
     rig.mustArchive('adopt', rig.policy);
     t.ok(rig.read('file') === expected, 'adopt with the policy brings back all state');
     rig.mustArchive('run', '--once');

@@ -105,23 +105,32 @@ t.test('a folder, keys file or program on the same volume is refused', OPTIONS, 
   }
 });
 
-t.test('a pattern that would never match causes a warning', OPTIONS, async (t) => {
+t.test('a pattern that would never match is refused, unless it is in use', OPTIONS, async (t) => {
   const rig = await SafetyRig.mounted(t);
-  rig.sh('mkdir index; seq 1000 >index/db');
+  const policyWith = (pattern: string, more = ''): string => rig.policyOf(['near'],
+    `rules: [{match: "${pattern}", copies: [near], release: never}, {copies: [near]}]\n${more}`);
+  const refused = (err: RegExp, ...command: string[]): void => {
+    t.match(rig.archive(...command), { status: 1, err });
+  };
   const warnings = (pattern: string, ...command: string[]): string[] => {
-    const { status, err, json } = rig.archive(...command, rig.policyOf(['near'],
-      `rules: [{match: "${pattern}", copies: [near], release: never}, {copies: [near]}]`));
+    const { status, err, json } = rig.archive(...command, policyWith(pattern));
     const found = json['warnings'] as string[];
     t.strictSame([status, err], [0, found.map((text) => `scoutfs: warning: ${text}\n`).join('')]);
     return found;
   };
-  const mountPoint = [/pattern '.*' starts with the mount point .* write 'index\/\*\*'$/];
-  t.match(warnings(`${rig.mnt}/index/**`, 'policy', '--dry-run'), mountPoint);
-  t.match(warnings(`${rig.mnt}/index/**`, 'init'), mountPoint);
+  const mountPoint = /pattern '.*' starts with the mount point .* write 'index\/\*\*'\n$/;
+  refused(mountPoint, 'policy', '--dry-run', policyWith(`${rig.mnt}/index/**`));
+  refused(mountPoint, 'init', rig.policy);
+  rig.mustArchive('init', policyWith('index', 'after: 0s'));
   withSecondMount(rig, rig, (second) => {
-    t.match(warnings(`${second}/index/**`, 'policy'), mountPoint);
+    refused(mountPoint, 'policy', policyWith(`${second}/index/**`));
   });
+  refused(/after \(31d\) is longer than keep \(30d\)/, 'policy', policyWith('index', 'after: 31d'));
+
+  rig.sh('mkdir index other; seq 1000 >index/db');
+  refused(/pattern 'other' names the directory .* write 'other\/'/, 'policy', policyWith('other'));
   t.match(warnings('index', 'policy'), [/pattern 'index' names the directory .* write 'index\/'/]);
+  rig.mustArchive('adopt', rig.policy);
   t.match(warnings('**/index', 'policy'), [/names the directory 'index'/]);
 
   t.strictSame(warnings('index/**', 'policy'), []);
