@@ -29,7 +29,7 @@ import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
 /** The option of the commands that can give an archive a new bucket. */
 export const NO_LIFECYCLE_RULES = { long: 'no-lifecycle-rules',
-  description: 'Accept a new bucket whose lifecycle rules are unreadable; none may expire objects' };
+  description: 'Accept a new bucket with unreadable lifecycle rules; none may expire objects' };
 
 export function locationOptionsOf(args: Args): LocationOptions {
   return { noLifecycleRules: args.flag(NO_LIFECYCLE_RULES.long) };

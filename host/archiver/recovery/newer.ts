@@ -307,8 +307,8 @@ export class Difference {
   }
 
   /**
-   * Whether a name that the catalogue lacks was deleted, unless it is newer. Even if a rebuilt volume
-   * has never catalogued its files, the catalogue's history has had those of the base.
+   * Whether a name that the catalogue lacks was deleted, unless it is newer. Even if a rebuilt
+   * volume has never catalogued its files, the catalogue's history has had those of the base.
    */
   async provesDeletion(own: InodeLine, path: Buffer): Promise<boolean> {
     if (provesDeletions(this.snapshot, this.fork)) return true;
