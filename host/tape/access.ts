@@ -6,7 +6,7 @@
  *   drives/N.lock   the user of drive N
  *   gate.lock       a process wants the whole pool, so no other may start to share it
  *   drive.lock      the pool: shared by the users of drives, exclusive to change the list of
- *                   cartridges. Release 46bc6e6 knows only this lock, and takes it exclusively.
+ *                   cartridges
  *   exclusive.lock  the exclusive holder of the pool respects the locks of the drives
  *
  * Invariant: a process that waits for the gate does not hold the pool.
@@ -18,11 +18,6 @@ import { drivePath } from './drives.js';
 import { InUse } from './errors.js';
 import type { Lock } from './files.js';
 import { holderOf, isLocked, makeDirectory, pollUntil } from './files.js';
-
-/** Release 46bc6e6 tries its lock every 50 ms. */
-const PAUSE_MS = 250;
-/** Enough for another drive to finish a change of cartridges. */
-const DRAIN_MS = 5 * 60_000;
 
 const lockPath = (ctx: TapeContext, name: 'gate' | 'drive' | 'exclusive'): string =>
   join(ctx.config.index, `${name}.lock`);
@@ -110,16 +105,6 @@ export class Access {
     await this.waitFor('drive', () => this.tryWholePool());
     await this.waitFor('exclusive',
       () => (this.exclusive = this.take(lockPath(this.ctx, 'exclusive'))) !== null);
-  }
-
-  /** Frees the pool for a moment, since release 46bc6e6 cannot announce that it waits. */
-  async pause(): Promise<void> {
-    if (!this.tryGate()) return;
-    this.leavePool();
-    await pollUntil(this.ctx.clock, DRAIN_MS, () => this.tryWholePool());
-    this.leavePool();
-    await this.ctx.clock.sleep(PAUSE_MS);
-    await this.share();
   }
 
   release(): void {

@@ -24,8 +24,6 @@ import { sha256Of } from './spool.js';
 const UNLOAD_AFTER_MS = 60_000;
 /** How long a session continues although a command waits for the drive. */
 const SESSION_MS_MIN = 60_000;
-/** The bounds of the interval of `Access.pause`, which is half of `wait`. */
-const PAUSE_INTERVAL_MS = { min: 10_000, max: 15 * 60_000 } as const;
 
 /** A file of this host's owner of a drive. `owner` is locked while that process runs. */
 export function ownerPath(ctx: TapeContext, drive: number, suffix: 'owner' | 'start' | 'log'):
@@ -40,7 +38,6 @@ class Owner {
   private readonly access: Access;
   private readonly setbacks: Setbacks = { failed: new WeakSet(), strandedMs: new WeakMap() };
   private usedMs: number;
-  private pausedMs: number;
   private hasTriedUnload = false;
 
   constructor(private readonly ctx: TapeContext, private readonly drive: DriveConfig,
@@ -48,7 +45,7 @@ class Owner {
     this.queue = new Queue(ctx);
     this.schedule = new Schedule(ctx, this.queue, drive.index, isDaemon ? ctx.config.lingerMs : 0);
     this.access = new Access(ctx, drive, 'serve');
-    this.usedMs = this.pausedMs = ctx.clock.monotonicMs();
+    this.usedMs = ctx.clock.monotonicMs();
   }
 
   async run(): Promise<void> {
@@ -116,8 +113,6 @@ class Owner {
 
   private async serve(session: Session, library: Library): Promise<void> {
     const { access, ctx, schedule } = this;
-    const pauseIntervalMs =
-      Math.min(PAUSE_INTERVAL_MS.max, Math.max(PAUSE_INTERVAL_MS.min, ctx.config.waitMs / 2));
     let startMs = Infinity;
     while (!this.isStopped() && access.hasPool) {
       schedule.refresh();
@@ -140,17 +135,8 @@ class Owner {
         this.usedMs = ctx.clock.monotonicMs();
         startMs = Math.min(startMs, this.usedMs);
       }
-      if (isPoolWanted(ctx)) {
-        this.pausedMs = ctx.clock.monotonicMs();
-        return;
-      }
+      if (isPoolWanted(ctx)) return;
       if (this.since(startMs) >= SESSION_MS_MIN && access.isJobWaiting) return;
-      if (this.since(this.pausedMs) >= pauseIntervalMs) {
-        await session.stopWriting();
-        await library.close();
-        await access.pause();
-        this.pausedMs = ctx.clock.monotonicMs();
-      }
     }
   }
 }

@@ -107,7 +107,7 @@ export class Session {
   }
 
   /** Must precede any other use of the drive, which voids the proof of the end of data. */
-  async stopWriting(): Promise<void> {
+  private async stopWriting(): Promise<void> {
     await this.flush();
     this.appender = null;
   }

@@ -6,7 +6,6 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
-import { Locks } from '../../../host/tape/files.js';
 import { forEachLimit } from '../../../host/util/async.js';
 import type { SiteOptions } from './site.js';
 import { MINUTE_MS, OBJECT_BYTES, TapeSite, dataOf } from './site.js';
@@ -101,17 +100,9 @@ test('two drives write together, and one leaves for a recall', { drives: 2 }, as
     .map((e) => `${e.drive} ${e.cartridge}`))].sort(), ['0 A00002', '1 A00003']);
 });
 
-test('label and release 46bc6e6 get their turn', { drives: 2, scale: 2 ** 17, config: 'wait: 10m' }, async (t, site) => {
+test('label gets its turn', { drives: 2, scale: 2 ** 17, config: 'wait: 10m' }, async (t, site) => {
   site.rig.insert('B00001');
-  t.ok(await duringWrites(site, async () => {
-    const locks = new Locks();
-    while (locks.take(join(site.rig.indexDir, 'drive.lock')) === null) await site.clock.sleep(50);
-    const before = site.rig.counters();
-    await site.clock.sleep(MINUTE_MS);
-    t.strictSame(site.rig.counters(), before, 'no drive moves meanwhile');
-    locks.releaseAll();
-    await site.ok(['label', 'B00001']);
-  }) < 12);
+  t.ok(await duringWrites(site, () => site.ok(['label', 'B00001'])) < 12);
 });
 
 test('a cartridge in the drive of another host', { drives: 2, hosts: [['a'], ['b']], hasLocalSpools: true,
