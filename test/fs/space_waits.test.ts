@@ -4,6 +4,7 @@
  */
 import { constants } from 'node:fs';
 import t from 'tap';
+import { OPEN_OFFLINE } from '../../host/env/arch.js';
 import type { SleepReason } from '../../host/env/os/sleep_reason.js';
 import type { ReadIn } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
@@ -200,7 +201,8 @@ void t.test('uid 0 without CAP_SYS_ADMIN cannot use the reserve', async (tt) => 
     m.admin = isAdmin === true;
     Object.assign(m.caller, { uid: 0, gid: 0 });
 
-    const [flags, entry, open] = [constants.O_RDWR | constants.O_NOATIME, newEntry(), newOpen()];
+    const flags = constants.O_RDWR | constants.O_NOATIME | OPEN_OFFLINE;
+    const [entry, open] = [newEntry(), newOpen()];
     await m.run((op) => { m.fs.tmpfile(op, m.caller, 1, 0o600, 0, flags, entry, open); });
     const [file, { fh }] = [new File(m, entry.ino), open];
     // The first write makes the mount read the agent's promise.

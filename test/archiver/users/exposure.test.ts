@@ -1,15 +1,15 @@
-/** What users must not get: a target's error, and a feature that root cannot turn off yet. */
+/** What users must not get: a target's error. */
 import t from 'tap';
 import { FAILED } from '../../../host/archiver/state/record.js';
 import { markFailed } from '../../../host/archiver/store/inspect.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
-import { encodeJson, nowMs } from '../../../host/observe/archive/stored.js';
+import { encodeJson } from '../../../host/observe/archive/stored.js';
 import { makeLog } from '../../../host/observe/log.js';
-import { HOUR_MS, upload } from '../dump_steps.js';
-import { AT_ONCE, ONE, ON_DEMAND, Scene } from '../scene.js';
+import type { Scene } from '../scene.js';
+import { AT_ONCE, ONE, ON_DEMAND } from '../scene.js';
 import { archived, failing } from '../scene_steps.js';
-import { ALICE, ROOT, TestServer } from './in_process.js';
+import { ALICE, TestServer } from './in_process.js';
 
 const ERROR = 'target near: /private/c/1.tar is truncated';
 
@@ -42,26 +42,4 @@ void t.test("a user's release reports an error of the volume", async (t) => {
     [{ results: [{ reason: /injected EIO/ }] }]);
   t.match(await markOf(s), /injected EIO/);
   t.match(logged.join(), /injected EIO/);
-});
-
-void t.test("users are refused while 'users: off' cannot be set", async (t) => {
-  const s = await Scene.start(ONE);
-  s.mount.setXattr('.scoutfs-archive/agents', 'scoutfs.hide.arc.agent.z',
-    encodeJson({ id: 'z', host: 'old', at: nowMs(s.clock) }));
-  const server = TestServer.withAgent(s.effects());
-  const ask = (peer = ALICE): Promise<unknown> =>
-    s.clock.until(server.replies(peer, { kind: 'ping' }));
-
-  await t.rejects(ask(), /needs root while the agent on old/);
-  await t.resolves(ask(ROOT));
-  await s.clock.advance(2 * MINUTE_MS);
-  await t.resolves(ask(), 'after that agent has stopped');
-});
-
-void t.test("no dump is uploaded while 'dumps: never' cannot be set", async (t) => {
-  const s = await archived(ONE + AT_ONCE);
-  s.mount.setXattr('.scoutfs-archive/agents', 'scoutfs.hide.arc.agent.z',
-    encodeJson({ id: 'z', host: 'old', at: nowMs(s.clock) + HOUR_MS }));
-  t.equal(await upload(s, 'first'), 'skipped');
-  t.equal(await upload(s, 'second'), 'stored');
 });
