@@ -45,12 +45,14 @@ async function openChanger(ctx: TapeContext): Promise<[TapeChanger, Inventory]> 
       'mt offline, and insert them by hand');
   }
   const inventory = await inventoryOf(ctx, changer);
-  if (!inventory.slots.some((s) => s.isMailSlot)) {
-    throw new Failure('config', 'the library has no mail slots; enable them at its panel, or ' +
-      'exchange cartridges through a magazine');
-  }
   fs.mkdirSync(ctx.config.index, { recursive: true, mode: 0o700 });
   return [changer, inventory];
+}
+
+function requireMailSlots({ slots }: Inventory): void {
+  if (slots.some((s) => s.isMailSlot)) return;
+  throw new Failure('config', 'the library has no mail slots; enable them at its panel, or '
+    + 'exchange cartridges through a magazine, and export them afterwards');
 }
 
 /** Null for a cartridge that belongs to another user of the library. */
@@ -84,8 +86,13 @@ function moveOut(ctx: TapeContext, changer: TapeChanger, name: string): Promise<
     const drive =
       drives.findIndex((d, i) => d !== null && (d.barcode ?? readDrive(ctx, i).cartridge) === name);
     if (from === undefined && drive < 0) {
-      if (ctx.index.exported().has(name)) return { name, slot: null };
-      throw new Failure('absent', 'it is not in the library; see scoutfs tape status');
+      const isOfPool = ctx.index.find()?.cartridges.some((c) => c.name === name) === true;
+      if (!isOfPool && !ctx.index.exported().has(name)) {
+        throw new Failure('absent', 'it is not in the library; see scoutfs tape status');
+      }
+      // It can have left in a magazine.
+      ctx.index.noteExported(name);
+      return { name, slot: null };
     }
     const to = from?.isMailSlot === true ? from : slots.find((s) => s.isMailSlot && !s.isFull);
     if (to === undefined) {
@@ -113,7 +120,8 @@ async function exportOne(ctx: TapeContext, changer: TapeChanger, name: string): 
 
 export async function exportCartridges(ctx: TapeContext, names: readonly string[]):
 Promise<{ exported: Exported[]; problems: Remark[] }> {
-  const [changer] = await openChanger(ctx);
+  const [changer, inventory] = await openChanger(ctx);
+  if (barcodesOf(ctx, inventory).some((name) => names.includes(name))) requireMailSlots(inventory);
   const [exported, problems] = await moveEach(ctx, names, (name) => exportOne(ctx, changer, name));
   return { exported, problems };
 }
@@ -140,7 +148,9 @@ function moveIn(ctx: TapeContext, changer: TapeChanger, name: string): Promise<v
 /** @param names if empty, all that are in the mail slots and may belong to this pool */
 export async function importCartridges(ctx: TapeContext, names: readonly string[]):
 Promise<{ imported: Imported[]; ignored: { slot: number; reason: string }[]; problems: Remark[] }> {
-  const [changer, { slots }] = await openChanger(ctx);
+  const [changer, inventory] = await openChanger(ctx);
+  requireMailSlots(inventory);
+  const { slots } = inventory;
   const chosen = [...names];
   const ignored = [];
   for (const { slot, barcode, isFull, isMailSlot } of names.length === 0 ? slots : []) {

@@ -7,7 +7,8 @@
  *   pending/KEY          a deletion not yet on tape      │ which is held only briefly
  *   cache/BUCKET/KEY     the data of a cached object     ┘
  *   waiting/NAME         the last read that failed because this cartridge was absent
- *   exported/NAME        `export` has moved this cartridge to a mail slot
+ *   exported/NAME        `export` has moved it to a mail slot, or accepted that it has left
+ *   absent               the cartridges that the last inventory lacked, without an export
  *   forgotten/NAME       what the index knew of the last cartridge that it dropped under this name
  *
  * Invariants
@@ -351,6 +352,16 @@ export class ObjectIndex {
 
   exported(): Set<string> {
     return new Set(namesIn(join(this.dir, 'exported')));
+  }
+
+  /** The caller holds the changer's lock. */
+  noteAbsent(cartridges: readonly string[]): void {
+    saveFile(join(this.dir, 'absent'), cartridges.map((name) => `${name}\n`));
+  }
+
+  absent(): string[] {
+    const text = ifPresent(() => fs.readFileSync(join(this.dir, 'absent'), 'utf8')) ?? '';
+    return text.split('\n').filter(isName);
   }
 
   /** The caller holds the whole pool. */

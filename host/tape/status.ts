@@ -2,14 +2,15 @@
  * Reports on the cartridges, the drives and the queue of a pool.
  *
  * Invariants
- *   - no report opens a drive or waits for a lock
+ *   - no report opens a drive. Only `health` takes a lock, after a cartridge has come or gone.
  *   - the cost of `health` does not depend on the number of objects
  */
 import { join } from 'node:path';
-import type { TapeChanger } from '../env/tape.js';
+import type { Inventory, TapeChanger } from '../env/tape.js';
 import type { TapeHealth } from '../observe/archive/tape_health.js';
 import { WANTED_NAMES_MAX } from '../observe/archive/tape_health.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { noteAbsences } from './absence.js';
 import { writable } from './append.js';
 import type { TapeContext } from './context.js';
 import type { DriveRecord } from './drives.js';
@@ -73,8 +74,13 @@ function queueStatus(ctx: TapeContext): LibraryStatus['queue'] {
     oldestAgeSec: Math.max(0, ctx.clock.now().sec - arrivalSec), cartridges: [...new Set(reads)] };
 }
 
-async function libraryStatus(ctx: TapeContext, changer: TapeChanger | null):
-Promise<LibraryStatus & { locationOf: (name: string) => CartridgeStatus['location'] }> {
+interface Survey {
+  library: LibraryStatus;
+  inventory: Inventory | null;
+  locationOf: (name: string) => CartridgeStatus['location'];
+}
+
+async function survey(ctx: TapeContext, changer: TapeChanger | null): Promise<Survey> {
   const state = ctx.index.load();
   let changerError: string | null = null;
   const inventory = await changer?.inventory().catch((e: unknown) => {
@@ -98,17 +104,18 @@ Promise<LibraryStatus & { locationOf: (name: string) => CartridgeStatus['locatio
   const isRecent = (sec: number): boolean => ctx.clock.now().sec - sec < SHOWN_SEC;
   const rejected = pool.flatMap((d) => d.rejected.map((r) => ({ ...r, drive: d.index })))
     .filter((r) => isRecent(r.sec) && !isAway(locationOf(r.cartridge)));
-  return {
-    drives, queue: queueStatus(ctx), rejected, changerError, locationOf,
+  const library = {
+    drives, queue: queueStatus(ctx), rejected, changerError,
     waiting: ctx.index.waiting()
       .filter((w) => !present.has(w.cartridge) && isRecent(w.lastRequestSec)),
     writableCartridges: writable(state).filter(({ name }) =>
       !isAway(locationOf(name)) && !rejected.some((r) => r.cartridge === name)).length,
   };
+  return { library, inventory, locationOf };
 }
 
 export async function status(ctx: TapeContext): Promise<TapeStatus> {
-  const { locationOf, ...library } = await libraryStatus(ctx, changerOf(ctx));
+  const { library, locationOf } = await survey(ctx, changerOf(ctx));
   const { cartridges } = ctx.index.load();
   const isReclaimInterrupted = cartridges.some(isInReclaim) && !isLocked(reclaimLockPath(ctx));
   const live = new Map(cartridges.map((c) => [c.id, { liveBytes: 0, liveObjects: 0 }]));
@@ -133,8 +140,12 @@ export async function status(ctx: TapeContext): Promise<TapeStatus> {
 
 export async function health(ctx: TapeContext): Promise<Required<TapeHealth>> {
   // A host without a drive need not have the changer.
-  const { drives, queue, waiting, rejected, writableCartridges, changerError } =
-    await libraryStatus(ctx, localDrives(ctx).length === 0 ? null : changerOf(ctx));
+  const changer = localDrives(ctx).length === 0 ? null : changerOf(ctx);
+  const { library, inventory } = await survey(ctx, changer);
+  // Agents call this every minute, which keeps the hosts without a changer informed.
+  if (changer !== null && inventory !== null) await noteAbsences(ctx, changer, inventory);
+
+  const { drives, queue, waiting, rejected, writableCartridges, changerError } = library;
   return {
     drives: drives.length,
     busyDrives: drives.filter((d) => d.activity !== 'idle').length,

@@ -3,7 +3,7 @@
  *
  * Invariants
  *   - `list`, `locate`, `delete` and reads of cached objects never wait for the drive
- *   - a container without a range is always read from the tape
+ *   - a container without a range is always read from the tape, and so is any object by `verify`
  *   - a range fails with `missing` only after a read from the tape has failed for this request
  */
 import * as fs from 'node:fs';
@@ -186,6 +186,16 @@ AsyncGenerator<Uint8Array> {
   }
 }
 
+/** Reads an object from its cartridge, even if it is cached. @throws missing if it is corrupt */
+export async function verify(ctx: TapeContext, key: string): Promise<void> {
+  for (let source: OpenRange | null = null; source === null;) {
+    const entry = await lookUp(ctx, key);
+    const client = new Client(ctx);
+    source = await recall(ctx, client, entry, null).finally(() => { client.close(); });
+    if (source !== null) fs.closeSync(source.fd);
+  }
+}
+
 /** Fails at the end if objects may be missing from the listing. */
 export function* list(ctx: TapeContext, prefix: string): Generator<Entry> {
   const state = ctx.index.load();
@@ -240,5 +250,5 @@ export function features(ctx: TapeContext): string[] {
   // With 0, the agent passes its work to a host whose drive is healthy.
   const drives = (healthy.length > 0 ? usable : local).length;
   return [`queue ${QUEUE_DEPTH * Math.max(1, drives)}`, `drives ${drives}`, 'locate-all',
-    'health'];
+    'health', 'absent', 'verify'];
 }

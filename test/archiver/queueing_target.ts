@@ -4,6 +4,7 @@
  * A put is acknowledged, and its object visible, only after a flush. A drive stays on its medium
  * and in its direction while those have work, up to a time limit. The spool is unlimited.
  */
+import { NO_FEATURES } from '../../host/archiver/targets/features.js';
 import type { Features } from '../../host/archiver/targets/features.js';
 import type { Chunks, PutOptions, Range } from '../../host/archiver/targets/target.js';
 import { UnavailableError, collect } from '../../host/archiver/targets/target.js';
@@ -53,7 +54,7 @@ export class QueueingTarget extends MemoryTarget {
     super(name);
     const { drives = 1 } = options;
     this.drives = Array.from({ length: drives }, () => ({ medium: null, at: 0, isBusy: false }));
-    this.announced = { queue: QUEUE_PER_DRIVE * drives, drives, locateAll: true, health: false };
+    this.announced = { ...NO_FEATURES, queue: QUEUE_PER_DRIVE * drives, drives, locateAll: true };
   }
 
   /** Later puts go to a new medium. */

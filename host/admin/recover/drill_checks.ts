@@ -9,7 +9,8 @@
  *   - a failure is dropped only if a repetition passes, or the newest catalogue explains it
  */
 import type { PlanEffects, Recovery, RecoveryEffects } from '../../archiver.js';
-import { FrozenCatalogue, expiryProblems, listDumps, verifyParts } from '../../archiver.js';
+import { FrozenCatalogue, expiryProblems, listDumps, verifyCatalogueReadOnly }
+  from '../../archiver.js';
 import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
 import {
@@ -164,7 +165,7 @@ export async function runDrillChecks(run: DrillRun, perTarget: number | null): P
     });
 
     // Each target alone must be enough.
-    const { errors } = await verifyParts(await ctx.catalogue.list());
+    const { errors } = await verifyCatalogueReadOnly(ctx);
     for (const error of errors) run.report.add('failure', error);
 
     const problems = await Promise.all(ctx.targets.all.map((each) => expiryProblems(ctx, each)));

@@ -23,7 +23,7 @@ import { thawParts } from './cold_parts.js';
 import type { Listing } from './coverage.js';
 import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
-import type { ListedPart, ReadFailure, Replica } from './part_store.js';
+import type { ListedPart, MediumCheck, ReadFailure, Replica } from './part_store.js';
 import { checkWithoutKey, readReplica } from './part_store.js';
 import type { PartEntry } from './state.js';
 import { NO_CHAIN, firstNeeded } from './state.js';
@@ -40,6 +40,8 @@ export interface MaintainOptions {
   keepMs: number | null;
   /** Read every part on every target, instead of trusting the listings. */
   verify?: boolean;
+  /** With `verify`. The periodic audit has none, because it would load cartridges. */
+  checkMedium?: MediumCheck;
   /** An interrupted pass has verified the parts below this number. */
   verifyFrom?: number;
   /** Leaves the parts before the current base alone, unless a target lacks a later one. */
@@ -91,8 +93,8 @@ export class Maintenance {
     this.result.errors.push(...listing.store.unreachable);
   }
 
-  async repair({ verify: isAudit = false, verifyFrom = 0, progress, isSplit }: MaintainOptions):
-  Promise<void> {
+  async repair(o: MaintainOptions): Promise<void> {
+    const { verify: isAudit = false, verifyFrom = 0, progress, isSplit, checkMedium } = o;
     const { floor, result, listing: { files, state, store } } = this;
     // Those below the floor of the state are left because files need them.
     const kept = store.parts.filter(({ number }) => number >= floor || number < state.floor);
@@ -106,7 +108,7 @@ export class Maintenance {
       if (isUploading(this.d, entry)) continue;
       if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
       if ((await files.part(part.number))?.expired === true) continue;
-      if (await files.knows(part)) await this.fill(part, entry, verify);
+      if (await files.knows(part)) await this.fill(part, entry, verify, checkMedium);
       else if (part.number >= floor) result.unknown.push(part.id);
     }
     const isChainIntact = await this.findLost();
@@ -141,7 +143,8 @@ export class Maintenance {
     return store.reachable.some((each) => !complete.includes(each) && !this.failing.has(each));
   }
 
-  private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean): Promise<void> {
+  private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean,
+    checkMedium?: MediumCheck): Promise<void> {
     const { d, result, listing: { state, store } } = this;
     let good: Part | null = null;
     let cold: Replica | undefined;
@@ -163,7 +166,7 @@ export class Maintenance {
         continue;
       }
       const needsKey = !(read instanceof Part) && read.needsKey === true;
-      const failure = read instanceof Part ? null
+      const failure = read instanceof Part ? await checkMedium?.(replica) ?? null
         : needsKey ? await checkWithoutKey(replica) : read;
       if (failure?.corrupt === true) corrupt.push({ ...replica, message: failure.message });
       else if (failure !== null && needsKey) unverified.push({ ...replica, ...failure });

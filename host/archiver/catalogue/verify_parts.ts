@@ -8,7 +8,7 @@ import { failureOf } from '../targets/target.js';
 import { readChain } from './chain.js';
 import type { Maintained } from './maintain.js';
 import { numberOfId } from './part.js';
-import type { ListedPart, ReadFailure, Replica } from './part_store.js';
+import type { ListedPart, MediumCheck, ReadFailure, Replica } from './part_store.js';
 import { PartStore, checkReplica } from './part_store.js';
 
 /** The owner can expire a part after the listing. */
@@ -16,11 +16,13 @@ async function isDeleted({ target, key }: Replica): Promise<boolean> {
   return await target.stat(key).then(() => null, failureOf) === 'missing';
 }
 
-async function verifyPart(store: PartStore, part: ListedPart, result: Maintained): Promise<void> {
+async function verifyPart(store: PartStore, part: ListedPart, result: Maintained,
+  checkMedium?: MediumCheck): Promise<void> {
   const intact = new Set<Target>();
   const failures: (ReadFailure & { target: Target })[] = [];
   for (const replica of part.replicas) {
-    const failure = await checkReplica(replica, store.archive, part.id);
+    const failure = await checkReplica(replica, store.archive, part.id) ??
+      await checkMedium?.(replica) ?? null;
     const { target } = replica;
     if (failure === null || (failure.corrupt && await isDeleted(replica))) intact.add(target);
     else failures.push({ ...failure, target });
@@ -52,10 +54,11 @@ async function checkChainOn(target: Target, archive: string, result: Maintained)
   }
 }
 
-export async function verifyParts(store: PartStore): Promise<Maintained> {
+export async function verifyParts(store: PartStore, checkMedium?: MediumCheck):
+Promise<Maintained> {
   const result: Maintained =
     { filled: 0, corrupt: 0, pruned: 0, lost: [], unknown: [], errors: [...store.unreachable] };
-  for (const part of store.parts) await verifyPart(store, part, result);
+  for (const part of store.parts) await verifyPart(store, part, result, checkMedium);
   for (const target of store.reachable) await checkChainOn(target, store.archive, result);
   return result;
 }

@@ -30,7 +30,7 @@ import { Semaphore } from '../../util/semaphore.js';
 import { PART_PREFIX } from '../catalogue/part.js';
 import type { CodecEnv } from '../codec/container_codec.js';
 import { ContainerCodec } from '../codec/container_codec.js';
-import { SealedCatalogue } from '../codec/sealed_catalogue.js';
+import { SealedCatalogue, storedKey } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { Features } from '../targets/features.js';
 import { NO_FEATURES } from '../targets/features.js';
@@ -76,6 +76,8 @@ const STEP_REQUESTS = 30;
 const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
 /** A drive can be added, or can fail. */
+/** A changer may reply only after its current move. */
+const CHANGER_MOVE_MS = 120_000;
 const FEATURES_VALID_MS = 60_000;
 /** One pipe, and the process behind it, can be slower than a drive. */
 const FEEDS_PER_DRIVE = 4;
@@ -280,7 +282,16 @@ export class PooledTarget {
   /** See `Target.checkUploaded`. */
   async checkUploaded(key: string): Promise<void> {
     const check = this.raw.checkUploaded?.bind(this.raw);
-    if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
+    if (check === undefined) return;
+    const extraMs = this.spec.sequential ? CHANGER_MOVE_MS : 0;
+    await this.guard.call('other', extraMs, (watch) => watch.call(check(key)));
+  }
+
+  /** See `Target.verifyMedium`. @param key as `io` lists it */
+  async verifyMedium(key: string): Promise<void> {
+    const verify = this.raw.verifyMedium?.bind(this.raw);
+    if (verify === undefined || !this.spec.sequential) return;
+    await this.withSlot(() => verify(this.sealed === null ? key : storedKey(key)));
   }
 
   async checkExpiry(key?: string): Promise<void> {

@@ -26,6 +26,7 @@ export function readOnly(target: Target): Target {
     close: target.close.bind(target),
     ...target.locateAll && { locateAll: target.locateAll.bind(target) },
     ...target.features && { features: target.features.bind(target) },
+    ...target.verifyMedium && { verifyMedium: target.verifyMedium.bind(target) },
     ...target.checkExpiry && { checkExpiry: target.checkExpiry.bind(target) },
     ...target.isCached && { isCached: target.isCached.bind(target) },
   };

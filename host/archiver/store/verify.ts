@@ -9,6 +9,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import type { Maintained } from '../catalogue/maintain.js';
+import type { MediumCheck } from '../catalogue/part_store.js';
 import { verifyParts } from '../catalogue/verify_parts.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy } from '../state/ledger.js';
@@ -155,8 +156,25 @@ Promise<Health> {
 
 /** Reads every catalogue part. The owner also replaces the bad ones. @throws NOT_OWNER */
 export async function verifyCatalogue(ctx: Context): Promise<Maintained> {
-  if (await trialTenure(ctx) !== null) return verifyParts(await ctx.catalogue.list());
-  return ctx.catalogue.maintain({ keepMs: null, verify: true });
+  if (await trialTenure(ctx) !== null) return verifyCatalogueReadOnly(ctx);
+  return ctx.catalogue.maintain({ keepMs: null, verify: true, checkMedium: mediumCheckOf(ctx) });
+}
+
+export async function verifyCatalogueReadOnly(ctx: Context): Promise<Maintained> {
+  return verifyParts(await ctx.catalogue.list(), mediumCheckOf(ctx));
+}
+
+/** A tape target serves parts from a cache, which is lost with its host. */
+function mediumCheckOf({ targets }: Context): MediumCheck {
+  return async ({ target, key }) => {
+    try {
+      await targets.get(target.name).verifyMedium(key);
+      return null;
+    } catch (e) {
+      if (failureOf(e) === null) throw e;
+      return { corrupt: failureOf(e) === 'missing', message: asScoutfsError(e).message };
+    }
+  };
 }
 
 /** Whether a listed object exists now, and no ledger names it. @throws TargetError */

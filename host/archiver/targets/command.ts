@@ -9,6 +9,8 @@
  *   PROGRAM features                  optional; see `features.ts`
  *   PROGRAM locate-all                if announced; prints `KEY POSITION` for the keys on its input
  *   PROGRAM health                    if announced; see `tape_health.ts`
+ *   PROGRAM absent                    if announced; prints the media that are unaccounted for
+ *   PROGRAM verify KEY                if announced; reads an object from its medium
  *
  * Invariants
  *   - no shell is involved, and no argument can begin with a dash
@@ -38,10 +40,13 @@ const FAILURES: Readonly<Record<number, TargetFailure>> = {
 };
 /** EX_UNAVAILABLE from a sequential target: the object's cartridge is not in the library. */
 const STATUS_UNAVAILABLE = 69;
+const READING_VERBS = ['get', 'verify'];
 const LINE_BYTES_MAX = 4096;
 const FEATURES_TIMEOUT_MS = 10_000;
 /** A changer may reply only after its current move. */
 const HEALTH_TIMEOUT_MS = 300_000;
+/** How long the reply to `absent` counts as present evidence. */
+const INVENTORY_VALID_MS = 60_000;
 
 interface ReadOptions {
   input?: Uint8Array;
@@ -141,6 +146,9 @@ export class CommandTarget implements Target {
   private readonly watchdog: Watchdog;
   private readonly runs = new Set<Run>();
   private hasQueue = false;
+  /** The last reply to `features`, if there was one. */
+  private announced: Features | null = null;
+  private inventory: { untilMs: number; absent: Promise<string[]> } | null = null;
 
   constructor(private readonly spec: CommandSpec, private readonly env: TargetEnv) {
     this.name = spec.name;
@@ -245,10 +253,27 @@ export class CommandTarget implements Target {
   }
 
   async features(): Promise<Features> {
-    const features =
-      await this.query('features', FEATURES_TIMEOUT_MS, parseFeatures) ?? NO_FEATURES;
-    this.hasQueue ||= features.queue > 0;
-    return features;
+    const features = await this.query('features', FEATURES_TIMEOUT_MS, parseFeatures);
+    this.announced = features ?? this.announced ?? NO_FEATURES;
+    this.hasQueue ||= this.announced.queue > 0;
+    return features ?? NO_FEATURES;
+  }
+
+  async checkUploaded(key: string): Promise<void> {
+    if (!await this.has('absent')) return;
+    const absent = await this.absentMedia();
+    if (absent.length === 0) return;
+
+    const position = await collect(this.read(['locate', key]), LINE_BYTES_MAX);
+    const [medium = ''] = position.toString().trim().split(/\s/);
+    if (!absent.includes(medium)) return;
+    throw new UnavailableError(this.name, `cartridge ${medium} has left the library without an `
+      + `export; insert it, or run 'scoutfs tape export ${medium}' if it is in a safe place`);
+  }
+
+  async verifyMedium(key: string): Promise<void> {
+    checkKey(this.name, key);
+    if (await this.has('verify')) await collect(this.read(['verify', key]), LINE_BYTES_MAX);
   }
 
   health(): Promise<TapeHealth | null> {
@@ -258,6 +283,21 @@ export class CommandTarget implements Target {
   close(): void {
     this.watchdog.close();
     for (const run of this.runs) run.stop();
+  }
+
+  private async has(verb: 'absent' | 'verify'): Promise<boolean> {
+    return this.spec.sequential === true && (this.announced ?? await this.features())[verb];
+  }
+
+  /** One inventory serves all the files of a release. */
+  private absentMedia(): Promise<string[]> {
+    const nowMs = this.env.clock.monotonicMs();
+    if (this.inventory === null || nowMs >= this.inventory.untilMs) {
+      const absent = Array.fromAsync(lines(this.read(['absent'])))
+        .then((names) => names.filter((name) => name !== ''));
+      this.inventory = { untilMs: nowMs + INVENTORY_VALID_MS, absent };
+    }
+    return this.inventory.absent;
   }
 
   /** Runs an optional verb. @returns null after any failure */
@@ -278,7 +318,7 @@ export class CommandTarget implements Target {
     try {
       const child = this.env.io.spawn(this.spec.command, args, { SCOUTFS_TARGET: this.name });
       const run = new Run(this.name, what, child, this.watchdog,
-        this.spec.sequential === true && args[0] === 'get', this.runs);
+        this.spec.sequential === true && READING_VERBS.includes(args[0] ?? ''), this.runs);
       if (this.hasQueue) {
         child.onKeepAlive(() => {
           run.aliveUntilMs = this.env.clock.monotonicMs() + this.spec.timeoutMs;

@@ -1,7 +1,7 @@
 /**
  * What the program of a sequential target announces with its optional verb `features`.
  *
- * Invariant: features affect only speed and the choice of a host, so invalid lines are ignored.
+ * Invariant: a program need not have any feature, so invalid lines are ignored.
  */
 
 export interface Features {
@@ -11,10 +11,12 @@ export interface Features {
   drives: number | null;
   locateAll: boolean;
   health: boolean;
+  absent: boolean;
+  verify: boolean;
 }
 
 export const NO_FEATURES: Readonly<Features> =
-  { queue: 0, drives: null, locateAll: false, health: false };
+  { queue: 0, drives: null, locateAll: false, health: false, absent: false, verify: false };
 
 /** Each queued request is a process with three pipes. */
 const QUEUE_MAX = 256;
@@ -27,6 +29,8 @@ export function parseFeatures(text: string): Features {
     if (name === 'drives') features.drives = Math.min(QUEUE_MAX, Number(count));
     features.locateAll ||= line === 'locate-all';
     features.health ||= line === 'health';
+    features.absent ||= line === 'absent';
+    features.verify ||= line === 'verify';
   }
   return features;
 }

@@ -198,7 +198,7 @@ export interface Target {
   stat(key: string): Promise<ObjectStat>;
   /**
    * For an object that exists. This call and the next can write a temporary file.
-   * @throws UnavailableError if the object may be only in a write cache
+   * @throws UnavailableError if the object may be only in a write cache, or its medium is lost
    */
   checkUploaded?(key: string): Promise<void>;
   /** Checks `key` and a sample of containers, catalogue and marker. @throws ExpiryError */
@@ -228,6 +228,8 @@ export interface Target {
   locateAll?(keys: readonly string[]): Promise<Map<string, string>>;
   /** Asks a sequential target what it supports. It does not throw. */
   features?(): Promise<Features>;
+  /** Reads an object from its medium, if `get` may use a cache. @throws missing if it is corrupt */
+  verifyMedium?(key: string): Promise<void>;
   /** Only for a target that announces it. Null after any failure. */
   health?(): Promise<TapeHealth | null>;
   /** Closes connections and stops programs. Calls in progress, and later ones, fail as `down`. */

@@ -13,6 +13,7 @@ import { mtxChanger } from '../../env/os/mtx_changer.js';
 import { openStDrive, stSerialOf } from '../../env/os/st_drive.js';
 import type { TapeDevices } from '../../env/tape.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { absentCartridges } from '../../tape/absence.js';
 import { CONFIG_DIR, configPath, readConfig } from '../../tape/config.js';
 import type { TapeContext } from '../../tape/context.js';
 import { requireDrives } from '../../tape/drives.js';
@@ -21,7 +22,7 @@ import { Locks, ifPresent } from '../../tape/files.js';
 import { ObjectIndex } from '../../tape/object_index.js';
 import { runOwner } from '../../tape/owner.js';
 import { health } from '../../tape/status.js';
-import { features, get, list, locate, locator, put, remove } from '../../tape/store.js';
+import { features, get, list, locate, locator, put, remove, verify } from '../../tape/store.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
@@ -159,6 +160,11 @@ async function runLocateAll({ ctx, host }: Call): Promise<void> {
   await host.output(answer(rest));
 }
 
+async function runAbsent({ ctx, host }: Call): Promise<void> {
+  const names = await absentCartridges(ctx);
+  await host.output(names.map((name) => `${name}\n`).join(''));
+}
+
 async function runServe({ ctx, args, configFile }: Call): Promise<void> {
   const drives = requireDrives(ctx);
   const drive = drives.find(({ index }) => String(index) === args.positional(0));
@@ -211,6 +217,10 @@ const VERBS: readonly Verb[] = [
   { name: 'health', args: [],
     run: async ({ ctx, host }) => host.output(`${JSON.stringify(snakeCase(await health(ctx)))}\n`),
     description: 'Print counts of drives, faults, requests and cartridges as JSON, for the agent' },
+  { name: 'absent', args: [], run: runAbsent,
+    description: 'Print the cartridges that have left the library without an export' },
+  { name: 'verify', args: ['KEY'], run: ({ ctx, args }) => verify(ctx, keyOf(args)),
+    description: 'Read an object from its cartridge, even if it is cached; exit 66 if corrupt' },
   { name: 'serve', args: ['DRIVE_INDEX'], run: runServe,
     description: 'Serve the queued requests with one drive; put and get start this themselves' },
 ];

@@ -5,6 +5,7 @@
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
 import { KEYS } from '../codec_rig.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
@@ -26,6 +27,19 @@ t.setTimeout(TIMEOUT_MS);
 
 const contentsOf = (name: string): Buffer =>
   createHash('shake256', { outputLength: FILE_BYTES }).update(name).digest();
+
+/** Changes a byte in the middle of these bytes, wherever a cartridge has them. */
+function corruptOnTape({ libraryDir }: TapeRig, bytes: Buffer): void {
+  const entries = fs.readdirSync(libraryDir, { recursive: true, withFileTypes: true });
+  const paths = entries.filter((e) => e.isFile()).map((e) => join(e.parentPath, e.name));
+  const path = paths.find((each) => fs.readFileSync(each).includes(bytes));
+  if (path === undefined) throw new Error('no cartridge has the object');
+
+  const medium = fs.readFileSync(path);
+  const at = medium.indexOf(bytes) + (bytes.length >> 1);
+  medium.writeUInt8(medium.readUInt8(at) ^ 1, at);
+  fs.writeFileSync(path, medium);
+}
 
 t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.mounted(t);
@@ -81,5 +95,46 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     rig.mustArchive('rebuild', rig.policy);
     rig.mustArchive('stage', rig.mnt);
     t.strictSame(wrong(names), []);
+  });
+});
+
+t.test('evidence from tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+  const rig = await SafetyRig.mounted(t);
+  const tape = await TapeRig.labelled(rig.path('tape'));
+  await bundleProgram(tape);
+  rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true}` });
+  rig.mustArchive('init', rig.policy);
+  fs.writeFileSync(rig.file('file'), contentsOf('file'));
+  rig.mustArchive('copy', rig.file('file'));
+
+  await t.test('a file is not released to a missing cartridge', async (t) => {
+    tape.remove('A00001');
+    t.match(rig.archive('release', rig.file('file')), { status: 1, err: /A00001 has left/ });
+    t.notOk(rig.isOffline('file'));
+
+    t.equal((await tape.run(['export', 'A00001'])).status, 0);
+    rig.mustArchive('release', rig.file('file'));
+    tape.insert('A00001');
+  });
+
+  await t.test('a part that is corrupt only on tape is found, and written again', async (t) => {
+    const keys = (await tape.run(['list', 'n/0'])).stdout.toString().match(/^\S+/gm) ?? [];
+    t.ok(keys.length > 0);
+    for (const key of keys) corruptOnTape(tape, (await tape.run(['get', key])).stdout);
+
+    rig.mustArchive('kit', rig.path('kit'));
+    const drill = (): object =>
+      rig.scoutfs('recover', '--drill', '--images', rig.dir, rig.path('kit'));
+    t.match(drill(), { status: 1, err: /n\/0/ });
+    t.match(rig.archive('verify'), { status: 1 });
+    t.equal(rig.archive('verify').status, 0, 'the first run has replaced it');
+    t.match(drill(), { status: 0 });
+
+    await rig.wipe();
+    tape.deleteIndex();
+    await tape.run(['scan']);
+    rig.mustArchive('rebuild', rig.policy);
+    rig.mustArchive('stage', rig.mnt);
+    t.ok(fs.readFileSync(rig.file('file')).equals(contentsOf('file')));
   });
 });

@@ -53,6 +53,27 @@ t.test('new, foreign and cleaning cartridges', async (t) => {
   t.equal(site.rig.counters().loads, 0);
 });
 
+t.test('a cartridge that leaves without an export is absent', async (t) => {
+  const site = await newSite(t, { drives: 1, hosts: [['a']] });
+  const absentOn = async (host: string): Promise<string> =>
+    String(await site.until(site.ok(['absent'], { host })));
+  await steps(site, 'put c/1');
+  t.equal(await absentOn('a'), '', 'one is in the drive');
+
+  site.rig.remove('A00002');
+  await health(site);
+  t.equal(await absentOn('b'), 'A00002\n', 'a host without a drive learns it too');
+
+  t.match(await run(site, 'export A00002'), { status: 0, out: /already outside/ });
+  t.strictSame([await absentOn('b'), await absentOn('a')], ['', ''], 'it has left in a magazine');
+  t.match(await run(site, 'export A00009'), { status: 1, err: /not in the library/ });
+
+  site.rig.insert('A00002');
+  t.equal(await absentOn('a'), '');
+  site.rig.remove('A00002');
+  t.equal(await absentOn('a'), 'A00002\n', 'the earlier export does not count');
+});
+
 t.test('without mail slots, and without a changer', async (t) => {
   t.match(await run(await newSite(t), 'export A00001'), { status: 78, err: /no mail slots/ });
   const site = new TapeSite({ hasChanger: false, isInstant: true });

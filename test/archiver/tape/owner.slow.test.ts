@@ -94,7 +94,7 @@ test('a recall keeps its cartridge, and waits for one turn', { config: 'turn: 2m
 
 test('two drives write together, and one leaves for a recall', { drives: 2 }, async (t, site) => {
   await fillFirst(site);
-  t.equal(String(await site.ok(['features'])), 'queue 64\ndrives 2\nlocate-all\nhealth\n');
+  t.equal(String(await site.ok(['features'])), 'queue 64\ndrives 2\nlocate-all\nhealth\nabsent\nverify\n');
   t.ok(await duringWrites(site, () => site.get('c/old0')) < 5);
   t.strictSame([...new Set(site.rig.trace().filter((e) => e.kind === 'write')
     .map((e) => `${e.drive} ${e.cartridge}`))].sort(), ['0 A00002', '1 A00003']);
