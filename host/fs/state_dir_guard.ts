@@ -4,21 +4,18 @@
  *
  * Invariants
  *   - a listing of the root omits the directory; the root's size and link count include it
- *   - while it has owner root and mode 0700, it lists as empty, and no chown, chmod or ACL opens it
- *     to others. In any other condition no agent trusts it, and the remedy needs those calls.
+ *   - while it has owner root and mode 0700, it lists as empty, and keeps its owner, mode and ACLs.
+ *     In any other condition no agent trusts it, and the remedy has to list and change it.
  *   - lookups, other changes and the READ_DIRECTORY ioctl are not affected
  *
  * Decision: docs/decisions/0051-tree-walkers.md.
  */
-import { decodeAcl, isEquivalent, modeOf } from '../core/acl.js';
 import { ROOT_INO } from '../core/constants.js';
 import { OPEN_OFFLINE } from '../env/arch.js';
 import type { LockMode, Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE } from '../mount/op.js';
 import { STATE_DIR } from '../observe/archive/state_dir.js';
 import { errnoError } from '../observe/errors.js';
-import type { AclName } from './acl_xattr.js';
-import { ACCESS } from './acl_xattr.js';
 import type { Entries } from './dirent.js';
 import type { Inodes } from './inode.js';
 import { InodeRec, S_IFMT } from './inode_item.js';
@@ -77,14 +74,9 @@ export class StateDirGuard {
     if (changesOwner || changesGroup || changesMode) throw errnoError('EPERM');
   }
 
-  /** Allows only the removal of an ACL, in any of its forms. @throws Wait, EPERM */
-  checkAcl(op: Op, ino: number, name: AclName, value: Uint8Array): void {
-    if (this.guarded(op, ino, MODE_WRITE) === null) return;
-    const acl = decodeAcl(value);
-    if (acl === null || acl.length === 0) return;
-
-    const isPrivateMode = name === ACCESS && isEquivalent(acl) && modeOf(acl, 0) === PRIVATE_MODE;
-    if (!isPrivateMode) throw errnoError('EPERM');
+  /** For setting or removing an ACL. @throws Wait, EPERM */
+  checkAcl(op: Op, ino: number): void {
+    if (this.guarded(op, ino, MODE_WRITE) !== null) throw errnoError('EPERM');
   }
 
   /** The back reference spares the root's lock. @returns null for any other inode @throws Wait */

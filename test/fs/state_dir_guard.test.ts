@@ -42,11 +42,11 @@ const REFUSED: Record<string, Change> = {
   modeByAcl: setAcl('access', 5),
   accessAcl: setAcl('access', 0, 7),
   defaultAcl: setAcl('default', 0),
+  noAcl: (op, ino) => { m.fs.removexattr(op, root, ino, nameOf('system.posix_acl_access')); },
 };
 const ALLOWED: Record<string, Change> = {
   sameOwner: setattr(SET_UID | SET_GID, { uid: 0, gid: 0 }),
   sameMode: setattr(SET_MODE, { mode: 0o40700 }),
-  sameModeByAcl: setAcl('access', 0),
   times: setattr(SET_MTIME_NOW),
 };
 

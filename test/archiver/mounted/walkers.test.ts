@@ -34,8 +34,8 @@ const WALKERS = [
   `cp -a . ../copy; test ! -e ../copy/${STATE}; chmod -R a+rX ../copy; cp -a ../copy/. .`,
   // Plain tar creates this directory when it extracts a container.
   `mkdir -p ../tar/${STATE}; rsync -aHAX --delete ../tar/ ./ 2>/dev/null || [ $? = 23 ]`,
-  `chown 12:34 ../tar/${STATE}; setfacl -m u:42:rwx,d:u:42:rwx ../tar/${STATE}
-    cp -a ../tar/. . 2>/dev/null || [ $? = 1 ]`,
+  `chown 12:34 ../tar/${STATE}; setfacl -m u:42:rwx,d:u:42:rwx ../tar/${STATE}; `
+    + 'cp -a ../tar/. . 2>/dev/null || [ $? = 1 ]',
   `rm -rf ${STATE} 2>/dev/null || [ $? = 1 ]`,
 ];
 
