@@ -271,7 +271,7 @@ t.test('a new archive needs a target on another disk', { skip: skipDisk }, async
     mkdir /tmp/trial; mount --bind /disk /tmp/trial
     setup 0 -n --meta /tmp/trial/meta --data /tmp/trial/data --target /tmp/trial/near $DIR
 
-    scoutfs mkfs -Q 0,127.0.0.1,12345 /disk/{meta,data}
+    scoutfs mkfs -A -Q 0,127.0.0.1,12345 /disk/{meta,data}
     refuses $OWN --target /disk/near; absent /disk/near $KIT
     setup 3 $OWN --target /disk/near --same-disk $DIR
     umount $DIR; setup 3 $OWN --target /disk/near $DIR`);
