@@ -98,8 +98,8 @@ t.test('a folder, keys file or program on the same volume is refused', OPTIONS, 
   process.kill(pid, 'SIGSTOP');
   try {
     const rules = `rules: [{match: "${other.mnt}/x/", copies: []}, {copies: [near]}]`;
-    t.equal(rig.archive('policy', '--dry-run', rig.policyOf(['near'], rules)).status, 0,
-      'a hung mount without a target is not accessed');
+    t.match(rig.archive('policy', '--dry-run', rig.policyOf(['near'], rules)),
+      { status: 1, err: /starts with the mount point/ }, 'a hung mount without a target is not accessed');
   } finally {
     process.kill(pid, 'SIGCONT');
   }
