@@ -4,7 +4,8 @@
  * An lstat(2) costs a FUSE request, and leaves an inode in the kernel that each later change has to
  * invalidate. Root therefore gets the attributes of regular files from batch calls.
  *
- * Invariant: every entry that a batch call does not describe gets an lstat(2).
+ * Invariant: every entry that a batch call does not describe gets an lstat(2), unless a listing by
+ * inode number shows that it is a directory. A call by path costs time for each of its levels.
  */
 import * as fs from 'node:fs';
 import type { Context, InodeRow, MountedVolume, NamedFile } from '../../archiver.js';
@@ -13,8 +14,9 @@ import { asScoutfsError } from '../../observe/errors.js';
 
 export interface Entry {
   name: Buffer;
-  /** Set if the listing shows that it is a regular file. */
+  /** Set if the listing shows that it is a regular file or a directory. */
   ino?: bigint;
+  isDirectory?: boolean;
 }
 
 export interface Attributes {
@@ -27,7 +29,11 @@ export interface Attributes {
 }
 
 /** An entry of a regular file, in the directory `dirIno`. */
-export type Listed = Required<Entry> & { dirIno: bigint };
+export interface Listed {
+  name: Buffer;
+  ino: bigint;
+  dirIno: bigint;
+}
 
 export interface DirectoryReader {
   entries(path: Buffer, ino: bigint): Promise<Entry[]>;
@@ -72,8 +78,9 @@ export function batchReader(ctx: Context, volume: MountedVolume,
   return {
     async entries(path, dirIno) {
       const entries = await volume.listByNumber(dirIno);
-      return entries?.map(({ name, ino, isFile }) => (isFile ? { name, ino } : { name })) ??
-        pathReader.entries(path, dirIno);
+      if (entries === null) return pathReader.entries(path, dirIno);
+      return entries.map(({ name, ino, isFile, isDirectory = false }) =>
+        (isFile || isDirectory ? { name, ino, isDirectory } : { name }));
     },
 
     async *describe(files) {

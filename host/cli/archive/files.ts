@@ -29,16 +29,24 @@ interface Walk {
   argument: number;
   dev: bigint;
   submounts: Submounts;
+  /** The length of the argument with a final slash. */
+  prefixBytes: number;
   reader: DirectoryReader;
 }
 
 interface Child extends Listed {
   path: Buffer;
-  /** The names from the argument to its directory. */
-  parents: readonly Buffer[];
-  /** Set if an lstat(2) was needed to list it. */
+  /** Set if it needs no description. */
   file?: NamedFile;
 }
+
+interface Subdirectory {
+  path: Buffer;
+  ino: bigint;
+}
+
+const withSlash = (path: Buffer): Buffer =>
+  (path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]));
 
 function namedFile(path: Buffer, { ino, size, nlink, view }: Attributes, argument: number):
 NamedFile {
@@ -144,8 +152,9 @@ export class FileArguments {
     const submounts = real === null ? new Submounts() : Submounts.below(decodePath(real));
     const reader = real === null || submounts.hasBindMounts ? pathReader : this.reader;
     const top = attributesOf(stats);
+    const walk = { argument, dev: top.dev, submounts, prefixBytes: withSlash(path).length, reader };
     if (top.type === 'file') yield [namedFile(path, top, argument)];
-    else yield* this.below(path, top.ino, { argument, dev: top.dev, submounts, reader }, []);
+    else yield* this.below(path, top.ino, walk);
   }
 
   /** @returns the attributes of the entries that exist, and are in the volume */
@@ -159,14 +168,12 @@ export class FileArguments {
     return all;
   }
 
-  /** @param relative the names from the argument to the directory `path` */
-  private async *below(path: Buffer, ino: bigint, walk: Walk, relative: readonly Buffer[]):
-  AsyncGenerator<NamedFile[]> {
+  private async *below(path: Buffer, ino: bigint, walk: Walk): AsyncGenerator<NamedFile[]> {
     const { argument, reader } = walk;
     if (this.withDirectories) yield [directoryOf(path, ino, walk)];
 
     // A page spans directories, because most of them are much smaller than a batch call.
-    for await (const page of reader.describe(this.list(path, ino, walk, relative))) {
+    for await (const page of reader.describe(this.listTree({ path, ino }, walk))) {
       const undescribed = page.filter(([{ file }, found]) => !file && !found);
       const stats = await this.lstatAll(undescribed.map(([child]) => child), walk);
 
@@ -180,7 +187,7 @@ export class FileArguments {
         } else if (found?.type === 'directory') {
           // It has replaced the file since the listing.
           yield files.splice(0);
-          yield* this.below(child.path, found.ino, walk, [...child.parents, child.name]);
+          yield* this.below(child.path, found.ino, walk);
         }
       }
       yield files;
@@ -188,19 +195,32 @@ export class FileArguments {
   }
 
   /** Lists a tree depth first, and each directory by name. */
-  private async *list(path: Buffer, dirIno: bigint, walk: Walk, parents: readonly Buffer[]):
-  AsyncGenerator<Child[]> {
-    const { argument, submounts, reader } = walk;
+  private async *listTree(top: Subdirectory, walk: Walk): AsyncGenerator<Child[]> {
+    // Nested generators would pass each page through every level.
+    const open = [this.list(top, walk)];
+    for (let level; (level = open.at(-1)) !== undefined;) {
+      const { value } = await level.next();
+      if (value === undefined) open.pop();
+      else if (Array.isArray(value)) yield value;
+      else open.push(this.list(value, walk));
+    }
+  }
+
+  /** Yields pages of entries, and each subdirectory at the point where its own entries belong. */
+  private async *list({ path, ino: dirIno }: Subdirectory, walk: Walk):
+  AsyncGenerator<Child[] | Subdirectory, undefined> {
+    const { argument, submounts, prefixBytes, reader } = walk;
     const entries = await this.attempt(path, () => reader.entries(path, dirIno)) ?? [];
-    const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
+    const prefix = withSlash(path);
     const wanted = entries
       .filter(({ name }) => dirIno !== ROOT_INO || name.toString() !== STATE_DIR)
-      .filter(({ name }) => !submounts.covers([...parents, name]))
       .sort((a, b) => Buffer.compare(a.name, b.name));
 
     for (let at = 0; at < wanted.length; at += PAGE_ENTRIES) {
       const page = wanted.slice(at, at + PAGE_ENTRIES)
-        .map(({ name, ino }) => ({ name, ino, path: Buffer.concat([prefix, name]) }));
+        .map(({ name, ino, isDirectory }) =>
+          ({ name, ino, isDirectory, path: Buffer.concat([prefix, name]) }))
+        .filter((entry) => submounts.isEmpty || !submounts.has(entry.path.subarray(prefixBytes)));
       const stats = await this.lstatAll(page.filter(({ ino }) => ino === undefined), walk);
 
       const children: Child[] = [];
@@ -209,8 +229,8 @@ export class FileArguments {
         const ino = entry.ino ?? found?.ino;
         if (ino === undefined || found?.type === 'other') continue;
 
-        const child: Child = { name: entry.name, path: entry.path, ino, dirIno, parents };
-        if (found?.type !== 'directory') {
+        const child: Child = { name: entry.name, path: entry.path, ino, dirIno };
+        if (entry.isDirectory !== true && found?.type !== 'directory') {
           children.push(found ? { file: namedFile(child.path, found, argument), ...child } : child);
           continue;
         }
@@ -219,7 +239,7 @@ export class FileArguments {
           children.push({ file: directoryOf(child.path, ino, walk), ...child });
         }
         yield children.splice(0);
-        yield* this.list(child.path, ino, walk, [...parents, child.name]);
+        yield child;
       }
       yield children;
     }

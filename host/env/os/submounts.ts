@@ -35,6 +35,11 @@ export class Submounts {
     return this.points.size === 0;
   }
 
+  /** Whether a relative path is one of the mount points. */
+  has(path: Buffer): boolean {
+    return this.points.has(path.toString());
+  }
+
   /** Whether the names lead from the directory to one of the mount points, or through one. */
   covers(path: readonly Buffer[]): boolean {
     return !this.isEmpty && path.some((_, i) => this.points.has(path.slice(0, i + 1).join('/')));

@@ -30,3 +30,12 @@ t.test('the files below a directory', { skip: skipWithoutFuse(), timeout: TIMEOU
   rig.mustArchive('stage', rig.mnt);
   t.strictSame(offline(), []);
 });
+
+t.test('root makes no call by path for a directory below the argument', { skip: skipWithoutFuse() },
+  async (t) => {
+    const rig = await SafetyRig.start(t, ['near']);
+    // Such a call costs time for each level, and fails beyond PATH_MAX.
+    rig.sh(`mkdir d; cd d; for i in $(seq 20); do mkdir ${'n'.repeat(250)}; cd -P n*; done
+      echo data >file`);
+    t.match(rig.mustArchive('copy', rig.file('d')), { files: 1, failed: 0 });
+  });
