@@ -12,6 +12,7 @@ import * as fs from 'node:fs';
 import { promisify } from 'node:util';
 import * as calls from '../env/os/file_calls.js';
 import type { Syscalls } from '../env/os/syscalls.js';
+import { exactTimes } from '../env/os/syscalls.js';
 import type { ArgOf } from '../fs/ioctl/table.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { Descriptor, FIRST_BUFFER_BYTES, failure, grown } from './descriptor.js';
@@ -23,6 +24,7 @@ import { PIECE_BYTES, Stager, piecesOf } from './staging.js';
 const BLOCK = 4096n;
 const NAMES_BYTES = 256 << 10;
 const NS_PER_SEC = 1_000_000_000n;
+const EXACT_NS_MAX = BigInt(Number.MAX_SAFE_INTEGER) * NS_PER_SEC;
 const MOVE_STAGE = 1n;
 const SIZE_OFFLINE = 1n;
 const BIT_RETENTION = 1n;
@@ -171,7 +173,10 @@ export class ArchiveFile extends Descriptor {
 
   /** fstat(2): type, size, owner, times. */
   async inode(): Promise<fs.BigIntStats> {
-    return fstat(this.fd, { bigint: true });
+    const stats = await fstat(this.fd, { bigint: true });
+    const mayBeRounded = [stats.atimeNs, stats.mtimeNs, stats.ctimeNs]
+      .some((ns) => ns > EXACT_NS_MAX || ns < -EXACT_NS_MAX);
+    return mayBeRounded ? Object.assign(stats, await exactTimes(this.fd)) : stats;
   }
 
   /** The named attributes; without names, all that the volume's format supports. */

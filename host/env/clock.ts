@@ -32,7 +32,10 @@ export interface Clock {
 
 /** `2026-01-31 23:59:59` UTC, for human-readable output. */
 export function timeText(t: WallTime): string {
-  return new Date(t.sec * 1000).toISOString().slice(0, 19).replace('T', ' ');
+  const date = new Date(t.sec * 1000);
+  // A file can have a time beyond the range of a Date.
+  if (Number.isNaN(date.getTime())) return `@${t.sec}`;
+  return date.toISOString().slice(0, -'.000Z'.length).replace('T', ' ');
 }
 
 /** Blocks the thread, for commands that cannot return to the event loop. */

@@ -83,7 +83,8 @@ class SimFile implements TreeFile {
     });
   }
 
-  truncate(size: number): Promise<void> {
+  truncate(bytes: number | bigint): Promise<void> {
+    const size = Number(bytes);
     return this.changeData('truncate', (node) => {
       for (const nr of node.blocks.keys()) if (nr * BLOCK_BYTES >= size) node.blocks.delete(nr);
       node.size = size;

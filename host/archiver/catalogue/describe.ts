@@ -13,10 +13,10 @@ import { isManagerXattr } from '../state/record.js';
 import type { Row, RowParts } from '../volume/row.js';
 import { ACLS, rowOf } from '../volume/row.js';
 import { readPosix } from '../volume/row_pages.js';
-import type { Inode, Volume } from '../volume/volume.js';
+import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 import type { Hole, InodeLine, Xattr } from './line.js';
-import { LINE_BYTES_MAX, ROOT_INO, encodeLine, fitsLine } from './line.js';
+import { LINE_BYTES_MAX, ROOT_INO, SIZE_MAX, encodeLine, fitsLine } from './line.js';
 import { recordsOf } from './records.js';
 
 /** Further holes come back as zeros. */
@@ -75,15 +75,20 @@ export function fitted(whole: InodeLine): Description {
   return { inode, line: encodeLine(inode) };
 }
 
+const sizeOf = ({ size, exactSize }: InodeStat): bigint => exactSize ?? BigInt(size);
+
 function holesOf({ extents, stat }: Row): Hole[] {
   if (extents === null) return [];
 
-  const end = roundUpToBlock(stat.size);
+  // Unlike a size, every multiple of a block is exact as a number.
+  const block = BigInt(BLOCK_BYTES);
+  const end = Number((sizeOf(stat) + block - 1n) / block * block);
   const holes: Hole[] = [];
   let at = 0;
   for (const { offset, length } of [...extents, { offset: end, length: 0 }]) {
     const start = Math.min(offset, end);
-    if (start > at) holes.push([BigInt(at), BigInt(start - at)]);
+    // The last block of the largest file ends at 2^63.
+    if (start > at) holes.push([BigInt(at), start - at > SIZE_MAX ? SIZE_MAX : BigInt(start - at)]);
     at = Math.max(at, offset + length);
   }
   return holes.slice(0, HOLES_MAX);
@@ -99,10 +104,10 @@ export function lineOf(row: Row | null): InodeLine | null {
   const inode: InodeLine = {
     ino: Number(row.ino), mode: posix.mode, uid: posix.uid, gid: posix.gid, rdev: posix.rdev,
     atime: posix.atimeNs, mtime: posix.mtimeNs, ctime: posix.ctimeNs, crtime: stat?.crtimeNs ?? 0n,
-    size: BigInt(data?.size ?? 0), version: data?.dataVersion ?? 0n, dataSeq: data?.dataSeq ?? 0n,
-    project: stat?.projectId ?? 0n, retention: data?.retention ?? false,
-    holes: hasHoles(row) ? holesOf(row) : [], xattrs: xattrsOf(row),
-    target: row.target ?? NO_TARGET,
+    size: data === null ? 0n : sizeOf(data), version: data?.dataVersion ?? 0n,
+    dataSeq: data?.dataSeq ?? 0n, project: stat?.projectId ?? 0n,
+    retention: data?.retention ?? false, holes: hasHoles(row) ? holesOf(row) : [],
+    xattrs: xattrsOf(row), target: row.target ?? NO_TARGET,
     links: row.links.map(({ dirIno, name }) => ({ dir: Number(dirIno), name })),
   };
 

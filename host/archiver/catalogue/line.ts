@@ -6,7 +6,8 @@
  *
  * Invariants
  *   - byte strings survive unchanged: valid UTF-8 is stored as text, anything else as base64
- *   - `decodeLine` checks the type and range of every field; it does not judge names
+ *   - `decodeLine` checks the type and range of every field, and accepts every value that a volume
+ *     can hold; it does not judge names
  *   - unknown fields are ignored, so a later release may add optional ones
  *
  * Format: docs/reference/archive-format.md.
@@ -20,8 +21,15 @@ export const ROOT_INO = 1;
 export const LINE_BYTES_MAX = 32 << 20;
 const NAME_BYTES_MAX = 255;
 const U32_MAX = 0xffffffff;
-const SIZE_MAX = (1n << 63n) - 1n;
-const TIME_NS_MAX = SIZE_MAX * 1_000_000_000n;
+export const SIZE_MAX = (1n << 63n) - 1n;
+const NS_PER_SEC = 1_000_000_000n;
+/** An inode has 64 signed bits for the seconds, and 32 bits for the nanoseconds. */
+const TIME_NS_MIN = -(1n << 63n) * NS_PER_SEC;
+const TIME_NS_MAX = SIZE_MAX * NS_PER_SEC + BigInt(U32_MAX);
+/** Release 0.7.0 rejects a line with a time beyond these, and ignores `exact_times`. */
+const NARROW_NS_MAX = SIZE_MAX * NS_PER_SEC;
+const NARROW_NS_MIN = -NARROW_NS_MAX;
+const TIMES = ['atime', 'mtime', 'ctime', 'crtime'] as const;
 
 export interface Link {
   dir: number;
@@ -86,6 +94,17 @@ function encodeBytes(bytes: Buffer): unknown {
 const unlessZero = (n: bigint): string | undefined => n === 0n ? undefined : String(n);
 const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undefined : list;
 
+function narrowed(ns: bigint): bigint {
+  if (ns < NARROW_NS_MIN) return NARROW_NS_MIN;
+  return ns > NARROW_NS_MAX ? NARROW_NS_MAX : ns;
+}
+
+function exactTimes(line: InodeLine): Record<string, string> | undefined {
+  const wide = TIMES.filter((field) => narrowed(line[field]) !== line[field]);
+  return wide.length === 0 ? undefined
+    : Object.fromEntries(wide.map((field) => [field, String(line[field])]));
+}
+
 /** Without the newline. It begins with `{"ino":NUMBER,`, and `xattrs` is its last key. */
 export function encodeLine(line: InodeLine | Tombstone): string {
   if ('deleted' in line) return `{"ino":${line.ino},"deleted":true}`;
@@ -93,8 +112,9 @@ export function encodeLine(line: InodeLine | Tombstone): string {
     ino: line.ino, mode: line.mode, uid: line.uid, gid: line.gid,
     links: unlessEmpty(line.links.map(({ dir, name }) => [dir, encodeBytes(name)])),
     size: unlessZero(line.size), rdev: unlessZero(line.rdev),
-    atime: unlessZero(line.atime), mtime: unlessZero(line.mtime), ctime: unlessZero(line.ctime),
-    crtime: unlessZero(line.crtime), version: unlessZero(line.version),
+    atime: unlessZero(narrowed(line.atime)), mtime: unlessZero(narrowed(line.mtime)),
+    ctime: unlessZero(narrowed(line.ctime)), crtime: unlessZero(narrowed(line.crtime)),
+    exact_times: exactTimes(line), version: unlessZero(line.version),
     data_seq: unlessZero(line.dataSeq), project: unlessZero(line.project),
     retention: line.retention ? true : undefined,
     incomplete: line.incomplete, unrecorded: line.unrecorded, lists_hidden: line.listsHidden,
@@ -134,6 +154,12 @@ function decimal(value: unknown, field: string, max: bigint, min = 0n): bigint {
   return n;
 }
 
+/** Earlier releases have rounded the largest sizes up to 2^63. */
+function byteCount(value: unknown, field: string): bigint {
+  const n = decimal(value, field, SIZE_MAX + 1n);
+  return n > SIZE_MAX ? SIZE_MAX : n;
+}
+
 function bytes(value: unknown, field: string): Buffer {
   if (typeof value === 'string') return Buffer.from(value);
   const { base64 } = (value ?? {}) as { base64?: unknown };
@@ -169,11 +195,13 @@ export function decodeLine(text: string): InodeLine | Tombstone {
   if (json['deleted'] === true) return { ino, deleted: true };
   const u32 = (field: string): number => integer(json[field], field, 0, U32_MAX);
   const u64 = (field: string): bigint => decimal(json[field], field, U64_MAX);
-  const time = (field: string): bigint => decimal(json[field], field, TIME_NS_MAX, -TIME_NS_MAX);
+  const exact = json['exact_times'] as Record<string, unknown> | null | undefined;
+  const time = (field: string): bigint =>
+    decimal(exact?.[field] ?? json[field], field, TIME_NS_MAX, TIME_NS_MIN);
   const mode = integer(json['mode'], 'mode', 0, 0xffff);
   if (typeOf({ mode }) === undefined) throw invalid('mode');
   return {
-    ino, mode, uid: u32('uid'), gid: u32('gid'), size: decimal(json['size'], 'size', SIZE_MAX),
+    ino, mode, uid: u32('uid'), gid: u32('gid'), size: byteCount(json['size'], 'size'),
     rdev: u64('rdev'), atime: time('atime'), mtime: time('mtime'), ctime: time('ctime'),
     crtime: time('crtime'), version: u64('version'), dataSeq: u64('data_seq'),
     project: u64('project'), retention: json['retention'] === true,
@@ -187,6 +215,6 @@ export function decodeLine(text: string): InodeLine | Tombstone {
       (name, value) => ({ name: bytes(name, 'xattrs'), value: bytes(value, 'xattrs') })),
     target: bytes(json['target'] ?? '', 'target'),
     holes: pairs(json['holes'], 'holes', (offset, length): Hole =>
-      [decimal(offset, 'holes', SIZE_MAX), decimal(length, 'holes', SIZE_MAX)]),
+      [byteCount(offset, 'holes'), byteCount(length, 'holes')]),
   };
 }

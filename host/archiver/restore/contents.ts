@@ -53,7 +53,7 @@ Generator<[name: string, value: Buffer]> {
 /** A record without segments needs no container, so the file stays copied. */
 async function fillWithHole(file: TreeFile, inode: InodeLine): Promise<void> {
   if (inode.size === 0n) return;
-  await file.truncate(Number(inode.size));
+  await file.truncate(inode.size);
 
   const record = currentRecord(inode);
   if (record?.segments.length !== 0) return;

@@ -69,7 +69,7 @@ class RealFile extends ArchiveFile implements TreeFile {
     return setTimes(this.fd, atimeNs, mtimeNs);
   }
 
-  truncate(size: number): Promise<void> {
+  truncate(size: number | bigint): Promise<void> {
     return ftruncate(this.fd, size);
   }
 

@@ -93,7 +93,7 @@ export class Reader {
     if (isCold) {
       throw new Problem('cold', 'requested from cold storage; run the same command again later');
     }
-    if (inode.size > 0n) await file.truncate(Number(inode.size));
+    if (inode.size > 0n) await file.truncate(inode.size);
   }
 
   async write(file: TreeFile, data: Uint8Array | AsyncIterable<Uint8Array>, { offset }: Segment,

@@ -36,7 +36,7 @@ export interface TreeFile extends AsyncDisposable, Pick<ArchiveFile, 'mode' | 'c
   chown(uid: number, gid: number): Promise<void>;
   chmod(mode: number): Promise<void>;
   setTimes(atimeNs: bigint, mtimeNs: bigint): Promise<void>;
-  truncate(size: number): Promise<void>;
+  truncate(size: number | bigint): Promise<void>;
   listExtents(): Promise<Extent[]>;
   /** Opens a regular file for reading and for the calls of scoutfs. It stages nothing. */
   reopen(): Promise<TreeFile>;

@@ -139,7 +139,7 @@ export class MountedInode implements Inode {
       metaSeq: a.metaSeq, dataSeq: a.dataSeq, dataVersion: a.dataVersion, size: Number(a.size),
       onlineBlocks: Number(a.onlineBlocks), offlineBlocks: Number(a.offlineBlocks),
       crtimeNs: a.crtime.sec * NS_PER_SEC + BigInt(a.crtime.nsec), retention: a.retention ?? false,
-      projectId: a.projectId ?? 0n,
+      projectId: a.projectId ?? 0n, exactSize: a.size,
     };
   }
 

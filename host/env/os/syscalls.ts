@@ -65,9 +65,14 @@ const statx = syscall('int statx(int dir_fd, const char *path, int flags, uint m
 
 export const AT_FDCWD = -100;
 const AT_STATX_DONT_SYNC = 0x4000;
+const AT_EMPTY_PATH = 0x1000;
+const STATX_TIMES = 0xe0;
 const STATX_INO_AND_SIZE = 0x300;
+const NS_PER_SEC = 1_000_000_000n;
 /** Size and field offsets of struct statx. */
-const STATX = { bytes: 256, ino: 32, size: 40, major: 136, minor: 140 } as const;
+const STATX = {
+  bytes: 256, ino: 32, size: 40, atime: 64, ctime: 96, mtime: 112, major: 136, minor: 140,
+} as const;
 
 /**
  * The kernel's cached attributes of a file; no request reaches its daemon.
@@ -79,6 +84,19 @@ Promise<{ device: string; ino: bigint; size: bigint }> {
   await statx([AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out]);
   return { device: `${out.readUInt32LE(STATX.major)}:${out.readUInt32LE(STATX.minor)}`,
     ino: out.readBigUInt64LE(STATX.ino), size: out.readBigUInt64LE(STATX.size) };
+}
+
+/** The times of an open file. Node's own calls round those beyond 2^53 seconds. */
+export async function exactTimes(fd: number):
+Promise<{ atimeNs: bigint; mtimeNs: bigint; ctimeNs: bigint }> {
+  const out = Buffer.alloc(STATX.bytes);
+  await statx([fd, '', AT_EMPTY_PATH, STATX_TIMES, out]);
+
+  const timeAt = (at: number): bigint =>
+    out.readBigInt64LE(at) * NS_PER_SEC + BigInt(out.readUInt32LE(at + 8));
+  return {
+    atimeNs: timeAt(STATX.atime), mtimeNs: timeAt(STATX.mtime), ctimeNs: timeAt(STATX.ctime),
+  };
 }
 
 /** The kernel interface of the archive ioctls; tests substitute their own. */

@@ -15,7 +15,7 @@ export const { constants } = fs;
 export const { chmod, chown, mkdir, rename, rmdir, stat, symlink, unlink } = fs.promises;
 export const open = promisify(fs.open);
 export const fchown = promisify(fs.fchown);
-export const ftruncate = promisify(fs.ftruncate);
+const ftruncateByNode = promisify(fs.ftruncate);
 
 /** Node has no name for it. It includes O_DIRECTORY, which depends on the architecture. */
 export const O_TMPFILE = 0o20000000 | fs.constants.O_DIRECTORY;
@@ -29,6 +29,7 @@ const utimensat = syscall('int utimensat(int dir_fd, const char *path, void *tim
 const linkat = syscall('int linkat(int from_fd, const char *from, int to_fd, void *to, int flags)');
 const renameat2 =
   syscall('int renameat2(int from_fd, void *from, int to_fd, void *to, uint flags)');
+const ftruncateByLibc = syscall('int ftruncate(int fd, int64_t size)');
 const syncfs = syscall('int syncfs(int fd)');
 
 const terminated = (path: Buffer): Buffer => Buffer.concat([path], path.length + 1);
@@ -37,6 +38,12 @@ export const pathOfFd = (fd: number): string => `/proc/self/fd/${fd}`;
 
 export async function makeNode(path: Buffer, mode: number, rdev: bigint): Promise<void> {
   await mknodat([AT_FDCWD, terminated(path), mode, rdev]);
+}
+
+/** Node refuses a size above 8 PiB. */
+export async function ftruncate(fd: number, size: number | bigint): Promise<void> {
+  if (size > Number.MAX_SAFE_INTEGER) await ftruncateByLibc([fd, size]);
+  else await ftruncateByNode(fd, Number(size));
 }
 
 /** Times are nanoseconds since 1970 and may be negative. */

@@ -171,8 +171,9 @@ export class Tables implements AsyncDisposable {
 
   private sharesIn(store: PartStore): Share[] {
     const remote = [...this.remote.values()].flatMap(({ table }) => table ?? []);
-    return sharesOf([...remote, ...this.local.keys()],
-      ({ id, size }) => store.find(id)?.replicas[0]?.size === size);
+    // A flawed part is read again: an earlier release can have rejected lines that are valid.
+    return sharesOf([...remote, ...this.local.keys()], ({ id, size, flawed }, table) =>
+      (!flawed || this.local.has(table)) && store.find(id)?.replicas[0]?.size === size);
   }
 
   private async openRemote(reader: Reader, listed: ListedTable): Promise<RemoteTable> {

@@ -261,7 +261,9 @@ async function sharesIn(listing: PartStore, store: PartStore): Promise<Share[]> 
       if (!isUnreadable(e)) throw e;
     });
   });
-  return sharesOf(tables, ({ id, size }) => store.find(id)?.replicas[0]?.size === size);
+  // A flawed part is read again: an earlier release can have rejected lines that are valid.
+  return sharesOf(tables,
+    ({ id, size, flawed }) => !flawed && store.find(id)?.replicas[0]?.size === size);
 }
 
 export class Excerpt implements AsyncDisposable {

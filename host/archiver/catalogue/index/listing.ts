@@ -61,9 +61,10 @@ export function bytesOf(parts: Iterable<{ size: number }>): number {
  * Gives each usable part to the table that has most of them, so that a merged table replaces its
  * inputs. Tables that get no part are left out.
  */
-export function sharesOf(tables: readonly Table[], isUsable: (part: IndexedPart) => boolean):
-Share[] {
-  const ranked = tables.map((table) => ({ table, usable: table.parts.filter(isUsable) }))
+export function sharesOf(tables: readonly Table[],
+  isUsable: (part: IndexedPart, table: Table) => boolean): Share[] {
+  const ranked = tables
+    .map((table) => ({ table, usable: table.parts.filter((part) => isUsable(part, table)) }))
     .sort((a, b) => b.usable.length - a.usable.length ||
       a.table.parts.length - b.table.parts.length ||
       (a.table.pointer.hash < b.table.pointer.hash ? -1 : 1));

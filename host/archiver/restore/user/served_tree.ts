@@ -102,7 +102,7 @@ export class ServedTree {
     collect(this.#file(id).read(offset, length));
   write = (id: number, bytes: Uint8Array, offset: number): Promise<void> =>
     this.#file(id).write(bytes, offset);
-  truncate = (id: number, size: number): Promise<void> => this.#file(id).truncate(size);
+  truncate = (id: number, size: number | bigint): Promise<void> => this.#file(id).truncate(size);
   sync = (id: number): Promise<void> => this.#file(id).sync();
   readLink = (id: number): Promise<Buffer> => this.#file(id).readLink();
   setTimes = (id: number, atimeNs: bigint, mtimeNs: bigint): Promise<void> =>
