@@ -160,15 +160,19 @@ async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: Rea
     const first = await catalogue.survey();
     const names = new Set([...copied].flatMap(([{ ino }, { targets, metaSeq }]) =>
       laggingTargets(first, targets, ino, metaSeq)));
-    if (names.size === 0) return;
     for (const name of names) await ctx.targets.get(name).require();
-    const { errors } = await catalogue.maintain({ keepMs: null, isForRelease: true });
-    const second = await catalogue.survey();
+    const repair =
+      names.size === 0 ? null : await catalogue.maintain({ keepMs: null, isForRelease: true });
+    const second = repair === null ? first : await catalogue.survey();
     for (const [file, { targets, metaSeq }] of copied) {
       const behind = laggingTargets(second, targets, file.ino, metaSeq);
-      if (behind.length === 0) continue;
-      onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
-        errors[0] ?? "see 'scoutfs archive status'"}`);
+      if (behind.length > 0) {
+        onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
+          repair?.errors[0] ?? "see 'scoutfs archive status'"}`);
+      } else if (second.isFlawed(file.ino)) {
+        onFailure(file, 'it has a copy, but is not released, because its catalogue entry is '
+          + "incomplete or missing; see 'scoutfs archive status'");
+      }
     }
   } catch (e) {
     if (isFatal(e) || copied.size === 0) throw e;

@@ -95,7 +95,9 @@ function planCopy(ctx: Context, { row, view }: Inspected, ledgers: Ledgers): Ver
     if (!isOnline) return { plan: null, ...protection };
   }
 
-  if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
+  if (!Number.isSafeInteger(stat.size)) {
+    throw errnoError('EFBIG', 'the file is larger than 8 PiB; truncate or split it');
+  }
   if (view.isUnverified) throw errnoError('EUCLEAN', UNVERIFIED_TEXT);
   const plan = candidateOf(view);
   plan.hasTail = mayHaveTail(row);
