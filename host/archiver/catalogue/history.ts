@@ -29,6 +29,7 @@ import { numberOfId } from './part.js';
 import type { ListedPart } from './part_store.js';
 import { offsetOf } from './positions.js';
 import { replay, validLines } from './replay.js';
+import { SharedLines, isReference } from './shared_lines.js';
 import type { Entry, SnapshotView } from './snapshot.js';
 
 type Path = readonly Buffer[];
@@ -98,6 +99,8 @@ interface Line {
   /** Null for a deletion. */
   inode: InodeLine | null;
   json: string;
+  /** What each of its spans stores: the line, or a reference to it. */
+  spanJson: string;
   places: ReadonlySet<string>;
   /** The places that are not new in this line. */
   formerPlaces: ReadonlySet<string>;
@@ -297,6 +300,7 @@ export class History implements AsyncDisposable {
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
   private readonly spans: SpillTable;
+  private readonly shared: SharedLines<string>;
   /** The names in the paths of `only`, in hexadecimal, and the empty one of the root. */
   private readonly names: ReadonlySet<string> | undefined;
 
@@ -304,20 +308,24 @@ export class History implements AsyncDisposable {
   private constructor(readonly listed: readonly ListedPart[], scratch: Scratch,
     private readonly o: LoadOptions) {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
+    this.shared = new SharedLines(scratch, (line) => line);
     this.names = o.only && new Set(['', ...o.only.flat().map((name) => name.toString('hex'))]);
   }
 
   static async load(lineage: Lineage, scratch: Scratch, o: LoadOptions): Promise<History> {
     const history = new History(lineage.parts, scratch, o);
     await using byInode = new Sorter(scratch);
-    await history.spans.filledBy(async () => {
+    try {
       await history.readParts(lineage, byInode);
       history.findReaches();
       await history.findSpans(byInode);
       await byInode.close();
       await history.findRoot();
-    });
-    return history;
+      return history;
+    } catch (e) {
+      await history[Symbol.asyncDispose]();
+      throw e;
+    }
   }
 
   /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
@@ -346,7 +354,11 @@ export class History implements AsyncDisposable {
   /** The spans of the names in one directory inode, by name and then oldest line first. */
   spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
     const suffix = only === undefined ? '' : `${only.toString('hex')} `;
-    return this.spans.scanAs(`${hex(dir)} ${suffix}`, parseSpan);
+    return this.spans.scanAs(`${hex(dir)} ${suffix}`, (line) => {
+      const span = parseSpan(line);
+      if (!isReference(span.json)) return span;
+      return this.shared.get(span.json).then((json) => ({ ...span, json }));
+    });
   }
 
   /** When a span with this `to` has ended; null if it lasts to the last part. */
@@ -414,6 +426,7 @@ export class History implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.spans[Symbol.asyncDispose]();
+    await this.shared.close();
   }
 
   private async lastPopulated(spans: readonly Span[]): Promise<Span | null> {
@@ -541,7 +554,7 @@ export class History implements AsyncDisposable {
       // The oldest base lists inodes that are not new.
       formerPlaces = places;
     }
-    return { ino, part, order: field(2), inode, json, places, formerPlaces };
+    return { ino, part, order: field(2), inode, json, spanJson: json, places, formerPlaces };
   }
 
   /** Keeps only the lines that can still hold, because a line can have thousands of links. */
@@ -552,6 +565,12 @@ export class History implements AsyncDisposable {
       for (const text of texts) {
         const line = this.parseLine(text, last?.line);
         if (line === null) continue;
+
+        // With all links in each span, the size would be quadratic in their number.
+        if (line.inode !== null && line.inode.links.length > 1) {
+          line.spanJson = line.inode === last?.line.inode ? last.line.spanJson
+            : await this.shared.add(encodeLine({ ...line.inode, links: [] }));
+        }
 
         if (last?.line.ino === line.ino) last.next = line;
         else await this.spans.addAll(this.takeSpans(runs, Infinity));
@@ -585,8 +604,6 @@ export class History implements AsyncDisposable {
     if (inode === null) return;
     const directory = typeOf(inode) === 'directory' ? inode.ino : 0;
     const nlink = inode.links.length;
-    // With all links in each span, the size would be quadratic in their number.
-    const json = nlink === 1 ? line.json : encodeLine({ ...inode, links: [] });
 
     // A line holds again after an interim part. Only its first range has its events.
     const isFirst = from === part;
@@ -611,7 +628,7 @@ export class History implements AsyncDisposable {
 
       // A template would keep each piece as a string of its own, at several times the memory.
       yield [place, order, from, to, ending, directory, nlink, inode.ino,
-        Number(isNew), change, next?.part ?? 0, json].join(' ');
+        Number(isNew), change, next?.part ?? 0, line.spanJson].join(' ');
     }
   }
 

@@ -10,6 +10,8 @@
  *   - links can form a cycle, so a walk (`restore/steps.ts`) visits each directory only once
  *   - no inode is dropped: one with an unsafe name, a name that a later line claims, or no path
  *     to the root is returned by `strays`
+ *   - an invalid line affects only its own inode, which gets its last valid line. A directory
+ *     without any still holds its entries.
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -21,13 +23,17 @@ import { typeOf } from '../volume/file_type.js';
 import type { Chain, ChainOptions } from './chain.js';
 import { readChain } from './chain.js';
 import { InoBitmap } from './ino_set.js';
+import { InvalidInodes, remainsOf } from './invalid_inodes.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
 import { recordedRules } from './quota_record.js';
 import { validLines } from './replay.js';
+import { SharedLines, isReference } from './shared_lines.js';
 
 const STRAY_NAME_BYTES = 200;
+/** Of the sort key that precedes a line. */
+const KEY_CHARS = 3 * HEX_DIGITS;
 
 /** One name of an inode. `inode.links` is empty. */
 export interface Entry {
@@ -54,11 +60,14 @@ export interface SnapshotOptions extends ChainOptions {
   progress?: (what: string, done: number, total: number, unit: string) => void;
 }
 
-/** An entry line is `DIR NAME AGE NLINK JSON`; the first three are hexadecimal. */
-function parseEntry(line: string): Entry {
-  const json = line.indexOf('{');
-  const [, name = '', , nlink] = line.slice(0, json).split(' ');
-  const inode = decodeLine(line.slice(json)) as InodeLine;
+const inodeIn = (json: string): InodeLine => decodeLine(json) as InodeLine;
+
+/**
+ * An entry line is `DIR NAME AGE NLINK JSON`. The first three are hexadecimal, and the last can be
+ * a reference (`shared_lines.ts`).
+ */
+function entryOf(fields: string, inode: InodeLine): Entry {
+  const [, name = '', , nlink] = fields.split(' ');
   inode.links = [];
   return { name: Buffer.from(name, 'hex'), nlink: Number(nlink), inode };
 }
@@ -82,25 +91,33 @@ export class Snapshot {
   size = 0;
   /** Of any line, including those of deleted inodes. */
   highestIno = 0;
-  /** Lines of verified parts that could not be decoded. */
+  /** Lines and blocks of verified parts that are unreadable, and can belong to any inode. */
   invalidLines = 0;
+  readonly invalidInodes = new InvalidInodes();
   /** As of the head (`quota_record.ts`); null if they are not recorded, or their part is lost. */
   quotaRules: readonly string[] | null = null;
   private readonly entries: SpillTable;
   private readonly unplaced: LineFile;
+  private readonly shared: SharedLines<InodeLine>;
   private readonly directories = new InoBitmap();
 
   private constructor(private readonly o: SnapshotOptions) {
     this.entries = SpillTable.onDisk(o.scratch, placeOf);
     this.unplaced = new LineFile(o.scratch);
+    this.shared = new SharedLines(o.scratch, inodeIn);
   }
 
   /** Whether it has every inode that the volume had, so that an absence is evidence. */
   get isWhole(): boolean {
-    return this.chain.complete && this.chain.gaps.length === 0 && this.invalidLines === 0;
+    return this.chain.complete && this.chain.gaps.length === 0 && this.isValid;
   }
 
-  /** The caller must check `chain.gaps` and `invalidLines`. @throws as `readChain` does */
+  /** Whether every line that counts was readable. */
+  get isValid(): boolean {
+    return this.invalidLines === 0 && this.invalidInodes.isEmpty;
+  }
+
+  /** The caller must check `chain.gaps` and `isValid`. @throws as `readChain` does */
   static async load(store: PartStore, o: SnapshotOptions): Promise<Snapshot> {
     const snapshot = new Snapshot(o);
     await using byInode = new Sorter(o.scratch);
@@ -118,12 +135,14 @@ export class Snapshot {
 
   /** In the order of the names' bytes. */
   children(dir: number): AsyncGenerator<Entry, void, undefined> {
-    return this.entries.scanAs(hex(dir), parseEntry);
+    this.invalidInodes.noteDirectory(dir);
+    return this.entries.scanAs(hex(dir), this.parseEntry);
   }
 
   /** Every name that is in a known directory, with the inode number of that directory. */
   placed(): AsyncGenerator<Entry & { dir: number }, void, undefined> {
-    return this.entries.scanAs('', (line) => ({ dir: dirOf(line), ...parseEntry(line) }));
+    return this.entries.scanAs('',
+      async (line) => ({ dir: dirOf(line), ...await this.parseEntry(line) }));
   }
 
   /** The entry at a path below a directory; null if there is none. Symlinks are not followed. */
@@ -131,8 +150,11 @@ export class Snapshot {
     const [name, ...rest] = path;
     if (name === undefined) return null;
     const prefix = `${hex(dir)} ${name.toString('hex')} `;
-    const { value: entry } = await this.entries.scanAs(prefix, parseEntry).next();
-    if (entry === undefined) return null;
+    const { value: entry } = await this.entries.scanAs(prefix, this.parseEntry).next();
+    if (entry === undefined) {
+      this.invalidInodes.noteDirectory(dir);
+      return null;
+    }
     return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
   }
 
@@ -151,10 +173,10 @@ export class Snapshot {
    */
   async *strays(visited: InoBitmap): AsyncGenerator<Entry, void, undefined> {
     for await (const lines of this.unplaced.read()) {
-      for (const line of lines) yield asStray(parseEntry(line));
+      for (const line of lines) yield asStray(await this.parseEntry(line));
     }
     if (visited.size >= this.directories.size) return;
-    for await (const entry of this.entries.scanAs('', parseEntry)) {
+    for await (const entry of this.entries.scanAs('', this.parseEntry)) {
       if (typeOf(entry.inode) === 'directory' && !visited.has(entry.inode.ino)) {
         yield asStray(entry);
       }
@@ -164,11 +186,23 @@ export class Snapshot {
   async close(): Promise<void> {
     await this.entries[Symbol.asyncDispose]();
     await this.unplaced.close();
+    await this.shared.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
+
+  private readonly parseEntry = (line: string): Entry | Promise<Entry> => {
+    const at = line.indexOf('{');
+    const json = line.slice(at);
+    const withInode = (inode: InodeLine): Entry => {
+      this.invalidInodes.noteEntry(inode.ino);
+      return entryOf(line.slice(0, at), inode);
+    };
+    return isReference(json) ? this.shared.get(json).then((inode) => withInode({ ...inode }))
+      : withInode(inodeIn(json));
+  };
 
   private invalid(where: string, why: string): void {
     this.invalidLines++;
@@ -203,29 +237,54 @@ export class Snapshot {
   }
 
   private async keepLatest(byInode: Sorter): Promise<void> {
-    let [previous, done] = ['', 0];
+    let done = 0;
+    /** The inode that has its line, and the one whose latest line is invalid. */
+    let [previous, invalid] = ['', ''];
+    /** The line for an invalid directory, unless an earlier one follows. */
+    let standIn: string | null = null;
+
     for await (const lines of byInode.sorted()) {
       for (const line of lines) {
         const ino = line.slice(0, HEX_DIGITS);
         if (ino === previous) continue;
+        if (standIn !== null && ino !== invalid) {
+          await this.addStandIn(standIn);
+          standIn = null;
+        }
+
+        this.highestIno = parseInt(ino, 16);
         let inode;
         try {
-          inode = decodeLine(line.slice(3 * HEX_DIGITS));
+          inode = decodeLine(line.slice(KEY_CHARS));
         } catch (e) {
-          this.invalid(`inode ${parseInt(ino, 16)}`, asScoutfsError(e).message);
+          if (ino !== invalid) standIn = this.noteInvalid(line, asScoutfsError(e).message);
+          invalid = ino;
           continue;
         }
+
         previous = ino;
-        this.highestIno = inode.ino;
-        if ('deleted' in inode) continue;
-        await this.entries.addAll(this.entriesOf(inode, line));
+        standIn = null;
+        if (!('deleted' in inode)) await this.addEntries(inode, line);
       }
       this.o.progress?.('merging', done += lines.length, byInode.count, 'lines');
     }
+    if (standIn !== null) await this.addStandIn(standIn);
+  }
+
+  /** @returns a valid line with the same sort key, if it is that of a directory */
+  private noteInvalid(line: string, why: string): string | null {
+    const remains = remainsOf(line.slice(KEY_CHARS));
+    this.invalidInodes.add(parseInt(line.slice(0, HEX_DIGITS), 16), why, remains);
+    if (remains === null || typeOf(remains) !== 'directory') return null;
+    return line.slice(0, KEY_CHARS) + encodeLine(remains);
+  }
+
+  private addStandIn(line: string): Promise<void> {
+    return this.addEntries(inodeIn(line.slice(KEY_CHARS)), line);
   }
 
   /** @param line the inode's sort key and text */
-  private *entriesOf(inode: InodeLine, line: string): Generator<string> {
+  private async addEntries(inode: InodeLine, line: string): Promise<void> {
     const isDirectory = typeOf(inode) === 'directory';
     if (isDirectory) this.directories.add(inode.ino);
     if (inode.ino === ROOT_INO) {
@@ -234,14 +293,14 @@ export class Snapshot {
     }
     const links = inode.links.length === 0 ? [{ dir: 0, name: Buffer.alloc(0) }]
       : inode.links.slice(0, isDirectory ? 1 : undefined);
-    const age = line.slice(HEX_DIGITS, 3 * HEX_DIGITS);
+    const age = line.slice(HEX_DIGITS, KEY_CHARS);
     // With all links in each entry, the size would be quadratic in their number.
-    const json =
-      links.length === 1 ? line.slice(3 * HEX_DIGITS) : encodeLine({ ...inode, links: [] });
-    for (const { dir, name } of links) {
+    const json = links.length === 1 ? line.slice(KEY_CHARS)
+      : await this.shared.add(encodeLine({ ...inode, links: [] }));
+    await this.entries.addAll(links.values().map(({ dir, name }) => {
       const place = isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : `${hex(0)} `;
-      yield `${place} ${age} ${links.length} ${json}`;
-    }
+      return `${place} ${age} ${links.length} ${json}`;
+    }));
   }
 
   /** Moves the entries without a known directory or a name of their own to `unplaced`. */

@@ -134,8 +134,12 @@ export class RebuildCheck {
       .map((line) => ({ ino: BigInt(line.ino), line, nlink: line.links.length }));
 
     const all = [...ofCensus, ...this.sample.items];
-    for await (const { item, row } of readRows(this.ctx, all, { ...LINE_PARTS, paths: true })) {
-      yield { ino: item.ino, fields: this.fieldsOf(row, item) };
+    for await (const { item: { ino }, item, row } of readRows(this.ctx, all, LINE_PARTS)) {
+      const fields = this.fieldsOf(row, item);
+      // A path costs time for each of its levels, so it is read only for an inode that differs.
+      const paths = fields.length === 0 ? [] : await this.ctx.volume.paths(ino);
+      // A stale journal was moved to the quarantine, which the report says.
+      yield { ino, fields: paths.some(isQuarantined) ? [] : fields };
     }
   }
 
@@ -184,16 +188,13 @@ export class RebuildCheck {
 
   private fieldsOf(row: Row | null, { ino, line, nlink }: SampledInode): string[] {
     const own = lineOf(row);
-    if (row === null || own === null) return ['names'];
+    if (own === null) return ['names'];
 
     const isNew = ino > this.lastIno;
     // A rebuild omits the names in the manager's state, and `compare` has checked all others.
     const hasLinks = isNew ? own.links.length <= nlink
       : isDeepStrictEqual(linkTexts(own), linkTexts(line));
     const fields = [...differingFields(own, line, isNew), ...hasLinks ? [] : ['names']];
-
-    // A stale journal was moved there, which the report says.
-    if (fields.length > 0 && row.paths.some(isQuarantined)) return [];
 
     const isChanged = typeOf(line) === 'directory' && this.changedDirs.has(Number(ino));
     return fields.filter((field) => !isChanged || (field !== 'mtime' && field !== 'ctime'));

@@ -4,10 +4,12 @@
  * Invariants
  *   - a command with any doubt exits with status 1
  *   - a catalogue with a gap is used only with `allowGaps`
+ *   - an inode with an invalid line is named and counts as a gap, but stops no command
  */
 import { ScoutfsError, publicError } from '../../observe/errors.js';
 import type { Chain } from '../catalogue/chain.js';
 import { firstCompleteAfter } from '../catalogue/chain.js';
+import type { InvalidInodes } from '../catalogue/invalid_inodes.js';
 import type { PartName } from '../catalogue/part.js';
 import { nameOfId, numberOfId } from '../catalogue/part.js';
 import type { PartStore } from '../catalogue/part_store.js';
@@ -39,10 +41,14 @@ interface Session {
   redaction: { warning(text: string): string };
   warn: (message: string) => void;
   warnAnyUser: (message: string) => void;
+  loss: (line: string) => void;
 }
 
 export class Doubts {
   private readonly found = new Set<Doubt>();
+  /** Of the snapshots that have any. */
+  private invalid: InvalidInodes[] = [];
+  private readonly namedInvalid = new Set<string>();
 
   constructor(private readonly recovery: Session, private readonly o: DoubtOptions) {}
 
@@ -53,7 +59,7 @@ export class Doubts {
   }
 
   has(doubt: Doubt): boolean {
-    return this.found.has(doubt);
+    return this.found.has(doubt) || (doubt === 'gaps' && this.invalid.length > 0);
   }
 
   /** For a doubt that does not affect the result after all. */
@@ -61,9 +67,14 @@ export class Doubts {
     this.found.delete(doubt);
   }
 
+  /** For a command that has read only some paths: the invalid lines elsewhere do not count. */
+  dismissUnrelatedLines(): void {
+    this.invalid = this.invalid.filter(({ affectsResult }) => affectsResult);
+  }
+
   /** The exit status of a command that has reported this many problems. */
   status(problems: number): 0 | 1 {
-    return problems > 0 || this.found.size > 0 ? 1 : 0;
+    return problems > 0 || this.found.size > 0 || this.invalid.length > 0 ? 1 : 0;
   }
 
   /**
@@ -109,7 +120,8 @@ export class Doubts {
   }
 
   /** @returns whether it has all files with a copy @throws CATALOGUE_GAP without `allowGaps` */
-  async checkFlaws({ chain, invalidLines }: Snapshot, atMs?: number): Promise<boolean> {
+  async checkFlaws({ chain, invalidLines, invalidInodes }: Snapshot, atMs?: number):
+  Promise<boolean> {
     const { store, access, redaction, warnAnyUser } = this.recovery;
     const { head, gaps, complete, partial = false } = chain;
     if (partial) {
@@ -129,7 +141,8 @@ export class Doubts {
       ...invalidLines === 0 ? [] : [`${invalidLines} catalogue lines are invalid`],
       ...complete || partial ? [] : ['the first scan of the volume had not finished'],
     ].join('; ');
-    if (flaws === '') return true;
+    this.nameInvalid(invalidInodes);
+    if (flaws === '') return invalidInodes.isEmpty;
     if (this.o.allowGaps === true) {
       this.add('gaps', flaws);
       return false;
@@ -159,5 +172,17 @@ export class Doubts {
     const first = await firstCompleteAfter(this.recovery.store, position, this.recovery.warn);
     return first === null || first.timeMs <= atMs ? null
       : `the catalogue begins at ${utcText(first.timeMs)}`;
+  }
+
+  private nameInvalid(inodes: InvalidInodes): void {
+    if (inodes.isEmpty) return;
+    this.invalid.push(inodes);
+
+    // A user must not learn the names, and only a warning is redacted.
+    const { access, loss, warn } = this.recovery;
+    for (const message of inodes.messages) {
+      if (!this.namedInvalid.has(message)) (access === undefined ? loss : warn)(message);
+      this.namedInvalid.add(message);
+    }
   }
 }

@@ -346,6 +346,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.
     awaitsThaw: o.to === undefined && removed.length > 0,
   });
+  if (listed === undefined) recovery.doubts.dismissUnrelatedLines();
   // `recover` collects the losses, and its next step moves such journals to the quarantine.
   if (recovery.effects.loss === undefined) await pairs.report(top, report);
   const finished = listed && volume && { listed: await finishListed(volume, top, listed, report) };

@@ -108,7 +108,8 @@ export class SpillTable implements AsyncDisposable {
   }
 
   /** The lines with a prefix, in ascending order. @param parse gets the whole line */
-  async *scanAs<T>(prefix: string, parse: (line: string) => T): AsyncGenerator<T, void, undefined> {
+  async *scanAs<T>(prefix: string, parse: (line: string) => T | Promise<T>):
+  AsyncGenerator<T, void, undefined> {
     assert(this.keyOf !== null || prefix.length <= PREFIX_CHARS_MAX,
       'the index has enough of each line');
     await (this.sealed ??= this.sort());

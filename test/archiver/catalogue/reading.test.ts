@@ -255,7 +255,8 @@ t.test('inodes without a valid path become strays', async (t) => {
     '13-orphan', '14-taken', '16-below a file', '3', '4', '5', '6', '7', '8']
     .map((name) => `lost+found/${name}`)]);
   t.equal((await snapshot.lookup([Buffer.from('d'), Buffer.from('taken')]))?.inode.ino, 15);
-  t.equal(snapshot.invalidLines, 3);
+  t.equal(snapshot.invalidLines, 2);
+  t.match(snapshot.invalidInodes.messages, [/^inode 17: /]);
 });
 
 t.test('every directory of a large tree is found through the index', async (t) => {

@@ -151,6 +151,9 @@ t.test('the index hides neither a lost or truncated part nor an invalid line', a
   const b = await archiveOf(t);
   b.part(['{"ino":99,"mode":"x"}']);
   await b.index();
+  t.match([(await b.restore('/')).status, b.err], [1, /^inode 99: /]);
+  b.part(['nonsense']);
+  await b.index();
   await t.rejects(b.restore('f1'), /1 catalogue lines are invalid/);
 });
 

@@ -49,9 +49,9 @@ export async function checkLimits(target: string): Promise<void> {
   const intact = fs.readFileSync(path);
 
   const builder = new PartBuilder();
-  builder.add('{"ino":5,"mode":"none"}');
+  builder.add('{"mode":"none"}');
   fs.writeFileSync(path, builder.finish(new Part(intact, archive, id).header));
-  assert.equal(await planOf(GIB), null, 'an invalid line');
+  assert.equal(await planOf(GIB), null, 'a line without an inode number');
 
   fs.rmSync(path);
   assert.equal(await planOf(GIB), null, 'a missing part');

@@ -33,7 +33,7 @@ import { UNFINISHED_MODE } from '../../restore/tree.js';
 import { RunBuffer } from '../../../tools/rewrite/runs.js';
 import { typeOf } from '../../volume/file_type.js';
 import { BLOCK_BYTES } from '../../volume/volume.js';
-import { KIND, putHead, putTombstone } from './head.js';
+import { KIND, putHead, putKind } from './head.js';
 import type { Plain } from './plain.js';
 import { asPlain } from './plain.js';
 
@@ -107,10 +107,10 @@ export class Encoder {
    * @param age lower for a later line
    * @param own for a file of the manager, whose xattrs a recovery would drop
    */
-  add(line: InodeLine | Tombstone, age: number, own?: Plain): void {
+  add(line: InodeLine | Tombstone, age: number, lineChars: number, own?: Plain): void {
     this.heads.begin(line.ino, age);
     if ('deleted' in line) {
-      putTombstone(this.heads);
+      putKind(this.heads, KIND.deleted);
       return;
     }
 
@@ -132,8 +132,13 @@ export class Encoder {
 
     const { contents, xattrs } = plain ?? BARE;
     const pinOwners = [...xattrs.keys()].map(pinOwnerOf).filter((uid) => uid !== null);
-    putHead(this.heads, line, { kind, names, links, pinOwners, itemBytes: this.itemBytes,
+    putHead(this.heads, line, { kind, names, links, pinOwners, itemBytes: this.itemBytes, lineChars,
       segments: contents?.record.segments ?? [], references: referencesOf(contents) });
+  }
+
+  addInvalid(ino: number, age: number): void {
+    this.heads.begin(ino, age);
+    putKind(this.heads, KIND.invalid);
   }
 
   private addBody(line: InodeLine, age: number, { contents, xattrs }: Plain): void {

@@ -3,7 +3,8 @@
  */
 import { threadSelf } from '../../../env/thread.js';
 import { asScoutfsError } from '../../../observe/errors.js';
-import { decodeLine } from '../../catalogue/line.js';
+import type { InodeLine, Tombstone } from '../../catalogue/line.js';
+import { decodeLine, inoOfLine } from '../../catalogue/line.js';
 import { Part } from '../../catalogue/part.js';
 import { Encoder } from './encode.js';
 import type { Encoded, PartJob } from './encoders.js';
@@ -11,6 +12,21 @@ import type { Encoded, PartJob } from './encoders.js';
 const AGES_PER_PART = 2 ** 32;
 
 const self = threadSelf<PartJob, Encoded, { fmtVers: number }>();
+
+/** @returns the inode number @throws BAD_CATALOGUE if the line has none */
+function addLine(encoder: Encoder, text: string, age: number): number {
+  let line: InodeLine | Tombstone;
+  try {
+    line = decodeLine(text);
+  } catch (e) {
+    const ino = inoOfLine(text);
+    if (ino === null) throw e;
+    encoder.addInvalid(ino, age);
+    return ino;
+  }
+  encoder.add(line, age, text.length);
+  return line.ino;
+}
 
 export function encodePart(encoder: Encoder, { bytes, archive, id, partAge }: PartJob,
   reply: (runs: Encoded) => void): void {
@@ -23,11 +39,7 @@ export function encodePart(encoder: Encoder, { bytes, archive, id, partAge }: Pa
   try {
     const part = new Part(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length), archive, id);
     for (const lines of part.batches()) {
-      for (const text of lines) {
-        const line = decodeLine(text);
-        highestIno = Math.max(highestIno, line.ino);
-        encoder.add(line, --age);
-      }
+      for (const text of lines) highestIno = Math.max(highestIno, addLine(encoder, text, --age));
       if (encoder.heads.isFull || encoder.bodies.isFull) post(null);
     }
     post('valid');

@@ -25,7 +25,7 @@ export interface Encoded {
   bodies: Uint8Array;
   /** So far in this part, including deleted inodes. */
   highestIno: number;
-  /** Null if more of this part follows. `invalid`: a line or a block cannot be decoded. */
+  /** Null if more of this part follows. `invalid`: a block or an inode number is unreadable. */
   end: 'valid' | 'invalid' | null;
 }
 

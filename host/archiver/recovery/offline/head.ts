@@ -24,11 +24,13 @@ import type { Segment } from '../../state/record.js';
  * - `undecided`: `rebuild` must decide about its contents or attributes
  * - `incomplete`: the same, because the line lacks xattrs or names
  * - `stray`: it has no name, or an unsafe one
+ * - `invalid`: it cannot be decoded. Like that of a deletion, its head has only the kind.
  */
-export const KIND = { deleted: 0, plain: 1, undecided: 2, incomplete: 3, stray: 4 } as const;
+export const KIND =
+  { deleted: 0, plain: 1, undecided: 2, incomplete: 3, stray: 4, invalid: 5 } as const;
 
 const AT = { kind: 0, type: 1, names: 4, links: 8, segments: 12, references: 16, owners: 20,
-  itemBytes: 24, dataSeq: 28, size: 36, project: 44, end: 52 };
+  itemBytes: 24, dataSeq: 28, size: 36, project: 44, lineChars: 52, end: 56 };
 const SEGMENT_BYTES = 24;
 const REFERENCE_BYTES = 16;
 const OWNER_BYTES = 8;
@@ -47,11 +49,12 @@ export interface HeadFields {
   pinOwners: readonly number[];
   /** The space that the items of its body take in btree leaves. */
   itemBytes: number;
+  lineChars: number;
 }
 
-export function putTombstone(out: RunBuffer): void {
+export function putKind(out: RunBuffer, kind: number): void {
   const at = out.extend(1);
-  out.bytes[at + AT.kind] = KIND.deleted;
+  out.bytes[at + AT.kind] = kind;
 }
 
 function putLink(out: RunBuffer, ino: number, type: number, { dir, name }: Link): void {
@@ -85,6 +88,7 @@ export function putHead(out: RunBuffer, line: InodeLine, fields: HeadFields): vo
   view.setUint32(at + AT.references, references.size, true);
   view.setUint32(at + AT.owners, pinOwners.length, true);
   view.setUint32(at + AT.itemBytes, fields.itemBytes, true);
+  view.setUint32(at + AT.lineChars, fields.lineChars, true);
   view.setFloat64(at + AT.dataSeq, Number(line.dataSeq), true);
   view.setFloat64(at + AT.size, Number(line.size), true);
   view.setBigUint64(at + AT.project, line.project, true);
@@ -117,6 +121,7 @@ export const entryTypeOf = (head: RunRecord): number => head.view.getUint8(head.
 export const isDirectory = (head: RunRecord): boolean => entryTypeOf(head) === DT_DIR;
 export const nameCountOf = (head: RunRecord): number => count(head, AT.names);
 export const itemBytesOf = (head: RunRecord): number => count(head, AT.itemBytes);
+export const lineCharsOf = (head: RunRecord): number => count(head, AT.lineChars);
 export const dataSeqOf = (head: RunRecord): number => real(head, AT.dataSeq);
 export const sizeOf = (head: RunRecord): number => real(head, AT.size);
 export const projectOf = (head: RunRecord): bigint =>

@@ -28,6 +28,7 @@ import { firstUnissuedIno } from '../../catalogue/issued_inos.js';
 import { ledgerIn } from '../../catalogue/ledger_lines.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 import { Part } from '../../catalogue/part.js';
+import { REPEATED_CHARS_MAX } from '../../catalogue/shared_lines.js';
 import type { Snapshot } from '../../catalogue/snapshot.js';
 import { Holdings } from '../../restore/holdings.js';
 import type { Recovery } from '../../restore/recovery.js';
@@ -41,7 +42,8 @@ import { leafBytesOf } from './encode.js';
 import { Encoders } from './encoders.js';
 import {
   ENTRY, KIND, LINK, addPinOwners, dataSeqOf, dirOfLink, entryTypeOf, firstLink, forEachReference,
-  isDirectory, itemBytesOf, kindOf, nameCountOf, nextLink, projectOf, segmentsOf, sizeOf,
+  isDirectory, itemBytesOf, kindOf, lineCharsOf, nameCountOf, nextLink, projectOf, segmentsOf,
+  sizeOf,
 } from './head.js';
 import type { Residue } from './residue.js';
 import { NOTHING_WRITTEN } from './residue.js';
@@ -53,6 +55,8 @@ const CACHED_CONTAINERS = 200_000;
 const PROGRESS_RECORDS = 1 << 16;
 /** The peak of the scratch space, for each byte of heads and bodies. */
 const SCRATCH_FACTOR = 1.5;
+/** A snapshot has its lines or entries in up to two files at once. */
+const SNAPSHOT_FACTOR = 2;
 /** A smaller part of the catalogue says little about the rest. */
 const PROJECTED_BYTES_MIN = 8 << 20;
 
@@ -81,6 +85,13 @@ function checkScratch(neededBytes: number, freeBytes: number): void {
   throw errnoError('ENOSPC', `the catalogue needs about ${bytesText(neededBytes)} of temporary `
     + `files, but ${scratchDir()} has ${bytesText(freeBytes)} free: set TMPDIR to a directory `
     + 'with more space');
+}
+
+/** An estimate of the scratch space that an inode takes in a `Snapshot`. */
+function snapshotBytesOf(head: RunRecord): number {
+  const chars = lineCharsOf(head);
+  const furtherNames = Math.max(0, nameCountOf(head) - 1);
+  return SNAPSHOT_FACTOR * (chars + furtherNames * Math.min(chars, REPEATED_CHARS_MAX));
 }
 
 export class OfflinePlan {
@@ -121,6 +132,9 @@ export class OfflinePlan {
   private highestIno = 0;
   private highestDataSeq = 0;
   private firstNewIno = 0;
+  /** The scratch space: what was free at the start, and what the heads and bodies need. */
+  private freeBytes = 0;
+  private neededBytes = 0;
 
   private constructor(private readonly recovery: Recovery, readonly o: PlanOptions) {
     const newRuns = (): Runs => {
@@ -170,13 +184,12 @@ export class OfflinePlan {
   /** @returns null if the chain has a flaw */
   private async encodeParts(headId: string): Promise<Chain | null> {
     const { store, warn, progress } = this.recovery;
-    const freeBytes = await this.o.scratch.freeBytes();
-    let neededBytes = 0;
+    const freeBytes = this.freeBytes = await this.o.scratch.freeBytes();
     let isValid = true as boolean;
     await using encoders = new Encoders(this.o, ({ heads, bodies, highestIno, end }) => {
       // What does not fit is only measured, so that the refusal can name the need.
-      neededBytes += (heads.length + bodies.length) * SCRATCH_FACTOR;
-      if (neededBytes > freeBytes) return;
+      this.neededBytes += (heads.length + bodies.length) * SCRATCH_FACTOR;
+      if (this.neededBytes > freeBytes) return;
 
       this.heads.addRun(heads);
       this.bodies.addRun(bodies);
@@ -195,16 +208,16 @@ export class OfflinePlan {
       await encoders.start({ bytes: part.bytes, archive: store.archive, id, partAge: done - 1 });
       readBytes += part.size;
       const growth = chainBytes / readBytes;
-      if (readBytes >= PROJECTED_BYTES_MIN) checkScratch(neededBytes * growth, freeBytes);
+      if (readBytes >= PROJECTED_BYTES_MIN) checkScratch(this.neededBytes * growth, freeBytes);
       progress.update('reading the catalogue', done, total, 'parts');
     });
     await encoders.finish();
-    checkScratch(neededBytes, freeBytes);
+    checkScratch(this.neededBytes, freeBytes);
 
     return isValid && chain.complete && chain.gaps.length === 0 ? chain : null;
   }
 
-  /** @returns null if the catalogue lacks the root directory, or leaves no inode numbers */
+  /** @returns null if the catalogue lacks the root or a latest line, or leaves no inode numbers */
   private async divide({ head }: Chain): Promise<Snapshot | null> {
     const { recovery, o: { fmtVers } } = this;
     const now = recovery.effects.clock.now();
@@ -214,15 +227,17 @@ export class OfflinePlan {
     const stateFiles = { fmtVers, firstNewIno, now, headId: head.id };
     this.heads.addRun(encodeStateFiles(stateFiles, null).heads.take());
 
-    this.listDirectories();
-    if (!this.directories.has(ROOT_INO)) return null;
+    if (!this.listDirectories() || !this.directories.has(ROOT_INO)) return null;
     this.numberEntries();
     this.omitDisputed();
     this.omitUndecided();
 
+    this.checkSnapshotSpace();
     const snapshot = await recovery.loadOnly(this.left, head.id);
     try {
       await this.omitUnreachable(snapshot);
+      // `rebuild` and its verification load these inodes after the devices are written.
+      this.checkSnapshotSpace();
       const firstSeq = counterAfterLoad(this.highestDataSeq, now);
       this.residue = {
         headId: head.id, inodes: setOf(this.left), sample: setOf(this.sample),
@@ -256,9 +271,19 @@ export class OfflinePlan {
     }
   }
 
-  private listDirectories(): void {
+  private checkSnapshotSpace(): void {
+    let bytes = this.neededBytes;
+    for (const head of this.liveHeads(this.latest, 'checking space')) {
+      if (this.left.has(head.first) || this.sample.has(head.first)) bytes += snapshotBytesOf(head);
+    }
+    checkScratch(bytes, this.freeBytes);
+  }
+
+  /** @returns false if the latest line of an inode is invalid */
+  private listDirectories(): boolean {
     let inodeCount = 0;
     for (const head of this.liveHeads(this.heads, 'found')) {
+      if (kindOf(head) === KIND.invalid) return false;
       if (isDirectory(head)) {
         const link = firstLink(head);
         const parent = link < head.end ? dirOfLink(head, link) : 0;
@@ -271,6 +296,7 @@ export class OfflinePlan {
       if (kindOf(head) === KIND.incomplete) this.incompleteCount++;
     }
     this.inodeCount = inodeCount;
+    return true;
   }
 
   /** Positions follow the inode numbers, so that a walk reads the inodes in their order. */

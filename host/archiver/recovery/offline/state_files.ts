@@ -34,7 +34,7 @@ export function encodeStateFiles({ fmtVers, firstNewIno, now, headId }: StateFac
   void => {
     const fields = { ino: ino++, mode, uid: 0, gid: 0, links: [[dir, name]], atime: time,
       mtime: time, ctime: time, crtime: time };
-    encoder.add(decodeLine(JSON.stringify(fields)), 0, { contents: null, xattrs });
+    encoder.add(decodeLine(JSON.stringify(fields)), 0, 0, { contents: null, xattrs });
   };
 
   add(S_IFDIR | 0o700, ROOT_INO, STATE_DIR);
