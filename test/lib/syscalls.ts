@@ -532,7 +532,7 @@ export function listAll(fd: number, bufBytes = 32768): Dirent[] {
 
 // --- xattrs ---------------------------------------------------------------------
 
-export function setxattr(path: Path, name: string, value: string | Uint8Array, flags = 0): Res {
+export function setxattr(path: Path, name: Path, value: string | Uint8Array, flags = 0): Res {
   const bytes = typeof value === 'string' ? Buffer.from(value) : value;
   return run(f.setxattr, z(path), z(name), bytes.length === 0 ? Buffer.alloc(1) : bytes,
     bytes.length, flags);
