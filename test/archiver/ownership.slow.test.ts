@@ -204,12 +204,12 @@ void t.test("an unsupported 'run --once' counts for a week, or until an upgrade"
   await t.resolves(s.setPolicy(POLICY));
 
   await oldOnce();
-  await t.resolves(s.setPolicy(POLICY, true));
+  await t.rejects(s.setPolicy(POLICY, true), /on h3/, '--confirm accepts other risks');
   await s.with((ctx) => ctx.state.agentsFile.setXattr('scoutfs.hide.arc.agent.new',
     encodeJson({ id: 'new', host: 'h3', at: ctx.now(), version: 7 })));
   await t.resolves(s.setPolicy(POLICY), 'its host has a current agent');
   await s.clock.advance(2 * MINUTE_MS);
-  await t.rejects(s.setPolicy(POLICY), /--confirm/);
+  await t.rejects(s.setPolicy(POLICY), /on h3/);
 
   await s.once();
   await t.resolves(s.setPolicy(POLICY));

@@ -84,7 +84,7 @@ t.test('an agent of 0.4.0 prevents a change of policy, and a pin', HOW, async (t
   }
 
   t.match(rig.archive('policy', rig.policy),
-    { status: 1, err: `${TOO_OLD}: upgrade that host, and run its agent or` });
+    { status: 1, err: `${TOO_OLD}: upgrade that host; then start its agent` });
   t.notMatch(storedPolicy(), 'keep: 3d');
 
   rig.umount();

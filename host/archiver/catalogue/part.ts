@@ -5,7 +5,7 @@
  *   object   block (header line) | block (lines) ... | block (SHA-256 of all earlier blocks)
  *
  * After a recovery, TIME has 16 digits, and RANDOM begins with the name of the timeline
- * (`tips.ts`). A listing thus shows the timelines, and earlier releases still accept the key.
+ * (`tips.ts`). A listing thus shows the timelines.
  *
  * A block is a gzip member that carries its own length in an extra field, as in BGZF. `zcat` reads
  * the whole object, and we can inflate one block at a time with a limit on its size.

@@ -8,7 +8,7 @@
  * Invariants
  *   - leases are advisory: a paused holder continues its work after it has lost the lease
  *   - a failed renewal is retried, and a lease that cannot be removed expires
- *   - names, values and periods are the caller's. Agents of earlier releases read them too.
+ *   - names, values and periods are the caller's. Agents of all supported releases share them.
  */
 import type { Clock } from '../../env/clock.js';
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';

@@ -19,7 +19,8 @@ export const CONTROL_TIMEOUT_MS = 2000;
  */
 const READ = 'cd "$1" || exit 1; shift; for f in $*; do [ -f "$f" ] || continue; ' +
   'printf "%s\\0" "$f"; cat "$f" 2>/dev/null; printf "\\0%s\\0" $?; done';
-const EXISTS = '[ ! -e "$1" ] || echo yes';
+/** Every control tree has `rid`, so the script fails in a dead one. */
+const EXISTS = 'if [ -e "$1/$2" ]; then echo yes; else [ -e "$1/rid" ]; fi';
 const WRITE = 'printf %s "$2" > "$1"';
 
 /**
@@ -41,8 +42,9 @@ export async function readControl(dir: string, patterns: readonly string[],
 }
 
 /** Does not read the file, which can fail. @returns null when the tree did not respond in time */
-export async function hasControlFile(path: string, timeoutMs: number): Promise<boolean | null> {
-  const out = await runBounded(EXISTS, [path], timeoutMs);
+export async function hasControlFile(dir: string, name: string, timeoutMs: number):
+Promise<boolean | null> {
+  const out = await runBounded(EXISTS, [dir, name], timeoutMs);
   return out === null ? null : out.length > 0;
 }
 
