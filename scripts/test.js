@@ -81,12 +81,15 @@ function filesToRun(requested, args) {
   return files;
 }
 
+/** Such a job goes first: later, the CPUs would be idle while it waits for the longest file. */
+const runsAlone = (job) => Number(job.slots === Infinity);
+
 function jobsOf(files, costs) {
   return batchesOf(files).map((batch) => ({
     batch,
     slots: batch[0].slots,
     wallS: batch.reduce((sum, file) => sum + expectedCost(costs, file).wallS, 0),
-  })).sort((a, b) => b.wallS - a.wallS);
+  })).sort((a, b) => runsAlone(b) - runsAlone(a) || b.wallS - a.wallS);
 }
 
 async function runJobs(jobs, signal, isStrict) {

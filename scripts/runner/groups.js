@@ -40,6 +40,8 @@ const SUITES = {
 const BUSY_FILES = {
   // It runs two routes at a time.
   'mounted/site_matrix': { slots: SLOTS / 2, env: { TAP_TIMEOUT: '3000' } },
+  // Its writers run until the last step, so their backlog grows with the load of other tests.
+  'failover/upgrade': { slots: Infinity },
   'mounted/recover': { env: { TAP_TIMEOUT: '1800' } },
 };
 
