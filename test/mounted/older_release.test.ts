@@ -75,7 +75,7 @@ t.test('an agent of 0.4.0 prevents a change of policy, and a pin', HOW, async (t
   const exited = once(agent, 'exit');
   try {
     await until(() => (rig.archive('status').json['agents'] as object[]).length > 0, 'the agent');
-    const refusal = `(pid ${agent.pid}) ${TOO_OLD}: upgrade or stop it first\n`;
+    const refusal = `(pid ${agent.pid}) ${TOO_OLD}: upgrade or stop it first`;
     t.match(rig.archive('policy', rig.policy), { status: 1, err: refusal });
     t.match(rig.archive('pin', file), { status: 1, err: refusal });
   } finally {
