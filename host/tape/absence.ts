@@ -4,14 +4,17 @@
  *
  * Invariants
  *   - a cartridge counts as absent only under the changer's lock, because a move hides it
- *   - a host without a drive need not have the changer, and reports what another host last found
+ *   - the last inventory applies on a host without a drive, and while the changer is busy or has
+ *     failed. Writers would otherwise run out of space.
  *   - the mark of an export ends once the cartridge is back in the library
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Inventory, TapeChanger } from '../env/tape.js';
+import { TapeError } from '../env/tape.js';
 import type { TapeContext } from './context.js';
 import { localDrives, poolDrives } from './drives.js';
-import { barcodesOf, changerOf, inventoryOf, withInventory } from './loader.js';
+import { unlessTapeError } from './errors.js';
+import { barcodesOf, changerOf, withInventory } from './loader.js';
 
 /** Some changers do not report the barcode of a loaded cartridge. */
 function presentIn(ctx: TapeContext, inventory: Inventory): Set<string> {
@@ -45,12 +48,13 @@ Promise<void> {
   });
 }
 
-/** @throws down if the changer does not respond */
 export async function absentCartridges(ctx: TapeContext): Promise<string[]> {
   const changer = changerOf(ctx);
   if (changer === null) return [];
+
   if (localDrives(ctx).length > 0) {
-    await noteAbsences(ctx, changer, await inventoryOf(ctx, changer));
+    const seen = await changer.inventory().catch(unlessTapeError);
+    if (!(seen instanceof TapeError)) await noteAbsences(ctx, changer, seen);
   }
 
   const exported = ctx.index.exported();

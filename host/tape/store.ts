@@ -186,14 +186,21 @@ AsyncGenerator<Uint8Array> {
   }
 }
 
-/** Reads an object from its cartridge, even if it is cached. @throws missing if it is corrupt */
-export async function verify(ctx: TapeContext, key: string): Promise<void> {
+/**
+ * Reads an object from its cartridge, even if it is cached.
+ * @returns why it was deliberately not read, or null @throws missing if it is corrupt
+ */
+export async function verify(ctx: TapeContext, key: string): Promise<string | null> {
   for (let source: OpenRange | null = null; source === null;) {
     const entry = await lookUp(ctx, key);
+    const { name } = cartridgeOf(ctx.index.load(), entry);
+    if (ctx.index.exported().has(name)) return `cartridge ${name} is exported`;
+
     const client = new Client(ctx);
     source = await recall(ctx, client, entry, null).finally(() => { client.close(); });
     if (source !== null) fs.closeSync(source.fd);
   }
+  return null;
 }
 
 /** Fails at the end if objects may be missing from the listing. */

@@ -288,10 +288,10 @@ export class PooledTarget {
   }
 
   /** See `Target.verifyMedium`. @param key as `io` lists it */
-  async verifyMedium(key: string): Promise<void> {
+  async verifyMedium(key: string): Promise<string> {
     const verify = this.raw.verifyMedium?.bind(this.raw);
-    if (verify === undefined || !this.spec.sequential) return;
-    await this.withSlot(() => verify(this.sealed === null ? key : storedKey(key)));
+    if (verify === undefined || !this.spec.sequential) return '';
+    return this.withSlot(() => verify(this.sealed === null ? key : storedKey(key)));
   }
 
   async checkExpiry(key?: string): Promise<void> {

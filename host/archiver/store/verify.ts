@@ -155,20 +155,27 @@ Promise<Health> {
 }
 
 /** Reads every catalogue part. The owner also replaces the bad ones. @throws NOT_OWNER */
-export async function verifyCatalogue(ctx: Context): Promise<Maintained> {
-  if (await trialTenure(ctx) !== null) return verifyCatalogueReadOnly(ctx);
-  return ctx.catalogue.maintain({ keepMs: null, verify: true, checkMedium: mediumCheckOf(ctx) });
+export async function verifyCatalogue(ctx: Context, onMedia = ctx.targets.all):
+Promise<Maintained> {
+  if (await trialTenure(ctx) !== null) return verifyCatalogueReadOnly(ctx, onMedia);
+  const checkMedium = mediumCheckOf(ctx, onMedia);
+  return ctx.catalogue.maintain({ keepMs: null, verify: true, checkMedium });
 }
 
-export async function verifyCatalogueReadOnly(ctx: Context): Promise<Maintained> {
-  return verifyParts(await ctx.catalogue.list(), mediumCheckOf(ctx));
+/** @param onMedia the targets whose cartridges may be loaded */
+export async function verifyCatalogueReadOnly(ctx: Context, onMedia = ctx.targets.all):
+Promise<Maintained> {
+  return verifyParts(await ctx.catalogue.list(), mediumCheckOf(ctx, onMedia));
 }
 
 /** A tape target serves parts from a cache, which is lost with its host. */
-function mediumCheckOf({ targets }: Context): MediumCheck {
-  return async ({ target, key }) => {
+function mediumCheckOf({ log }: Context, targets: readonly PooledTarget[]): MediumCheck {
+  const reported = new Set(['']);
+  return async ({ target: { name }, key }) => {
     try {
-      await targets.get(target.name).verifyMedium(key);
+      const why = await targets.find((each) => each.name === name)?.verifyMedium(key) ?? '';
+      if (!reported.has(why)) log.warn(`target ${name}: catalogue parts were not read: ${why}`);
+      reported.add(why);
       return null;
     } catch (e) {
       if (failureOf(e) === null) throw e;

@@ -271,9 +271,11 @@ export class CommandTarget implements Target {
       + `export; insert it, or run 'scoutfs tape export ${medium}' if it is in a safe place`);
   }
 
-  async verifyMedium(key: string): Promise<void> {
+  async verifyMedium(key: string): Promise<string> {
     checkKey(this.name, key);
-    if (await this.has('verify')) await collect(this.read(['verify', key]), LINE_BYTES_MAX);
+    if (!await this.has('verify')) return '';
+    const output = await collect(this.read(['verify', key]), LINE_BYTES_MAX);
+    return output.toString().replace(/\p{Cc}+/gu, ' ').trim();
   }
 
   health(): Promise<TapeHealth | null> {

@@ -228,8 +228,11 @@ export interface Target {
   locateAll?(keys: readonly string[]): Promise<Map<string, string>>;
   /** Asks a sequential target what it supports. It does not throw. */
   features?(): Promise<Features>;
-  /** Reads an object from its medium, if `get` may use a cache. @throws missing if it is corrupt */
-  verifyMedium?(key: string): Promise<void>;
+  /**
+   * Reads an object from its medium, if `get` may use a cache.
+   * @returns why it was deliberately not read, or '' @throws missing if it is corrupt
+   */
+  verifyMedium?(key: string): Promise<string>;
   /** Only for a target that announces it. Null after any failure. */
   health?(): Promise<TapeHealth | null>;
   /** Closes connections and stops programs. Calls in progress, and later ones, fail as `down`. */

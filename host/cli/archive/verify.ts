@@ -54,8 +54,9 @@ Promise<Report> {
 
 /** Adds to `errors` what has failed, except on the targets that the command did not select. */
 export async function checkCatalogue(ctx: Context, targets: readonly PooledTarget[],
-  errors: string[]): Promise<Awaited<ReturnType<typeof verifyCatalogue>> | null> {
-  const catalogue = await verifyCatalogue(ctx).catch((e: unknown) => {
+  errors: string[], readable = targets):
+Promise<Awaited<ReturnType<typeof verifyCatalogue>> | null> {
+  const catalogue = await verifyCatalogue(ctx, readable).catch((e: unknown) => {
     if (isFatal(e)) throw e;
     errors.push(messageOf(e));
     return null;
@@ -84,7 +85,7 @@ function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
     for (const target of targets.filter((each) => !readable.includes(each))) {
       report.errors.push(`target ${target.name} was not verified: this host has no drive`);
     }
-    const catalogue = await checkCatalogue(ctx, targets, report.errors);
+    const catalogue = await checkCatalogue(ctx, targets, report.errors, readable);
     for (const { target, key } of report.bad) io.out(`bad      ${target} ${key}`);
     for (const { target, key } of report.unknown) io.out(`unknown  ${target} ${printable(key)}`);
     for (const error of report.errors) io.err(`scoutfs: archive verify: ${printable(error)}`);

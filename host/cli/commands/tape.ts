@@ -165,6 +165,11 @@ async function runAbsent({ ctx, host }: Call): Promise<void> {
   await host.output(names.map((name) => `${name}\n`).join(''));
 }
 
+async function runVerify({ ctx, args, host }: Call): Promise<void> {
+  const whyUnread = await verify(ctx, keyOf(args));
+  if (whyUnread !== null) await host.output(`${whyUnread}\n`);
+}
+
 async function runServe({ ctx, args, configFile }: Call): Promise<void> {
   const drives = requireDrives(ctx);
   const drive = drives.find(({ index }) => String(index) === args.positional(0));
@@ -219,7 +224,7 @@ const VERBS: readonly Verb[] = [
     description: 'Print counts of drives, faults, requests and cartridges as JSON, for the agent' },
   { name: 'absent', args: [], run: runAbsent,
     description: 'Print the cartridges that have left the library without an export' },
-  { name: 'verify', args: ['KEY'], run: ({ ctx, args }) => verify(ctx, keyOf(args)),
+  { name: 'verify', args: ['KEY'], run: runVerify,
     description: 'Read an object from its cartridge, even if it is cached; exit 66 if corrupt' },
   { name: 'serve', args: ['DRIVE_INDEX'], run: runServe,
     description: 'Serve the queued requests with one drive; put and get start this themselves' },

@@ -74,6 +74,18 @@ t.test('a cartridge that leaves without an export is absent', async (t) => {
   t.equal(await absentOn('a'), 'A00002\n', 'the earlier export does not count');
 });
 
+t.test('verify skips an exported cartridge, and no other', async (t) => {
+  const site = await newSite(t, { mailSlots: 1 });
+  await steps(site, 'put n/1');
+  t.match(await run(site, 'verify n/1'), { status: 0, out: /^$/ });
+
+  await site.idle();
+  site.rig.remove('A00001');
+  t.match(await run(site, 'verify n/1'), { status: 69 });
+  await steps(site, 'export A00001');
+  t.match(await run(site, 'verify n/1'), { status: 0, out: 'cartridge A00001 is exported' });
+});
+
 t.test('without mail slots, and without a changer', async (t) => {
   t.match(await run(await newSite(t), 'export A00001'), { status: 78, err: /no mail slots/ });
   const site = new TapeSite({ hasChanger: false, isInstant: true });

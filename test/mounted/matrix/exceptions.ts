@@ -173,7 +173,8 @@ const RESTORE_EXCEPTIONS: readonly Exception[] = [
     trees: ['changed'],
     aspects: /^state$/,
     becomes: /^(corrupt|ok .*)$/,
-    manual: ['reference/lost-files.md', 'restore moves nothing. It warns if the other '
+    manual: ['reference/lost-files.md', 'restore moves nothing. It names the file and exits 4 '
+      + 'if the other '
       + 'file in the destination was written after the restored version.'],
   },
   {
