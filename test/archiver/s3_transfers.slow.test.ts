@@ -101,7 +101,7 @@ t.test('faults of parallel ranges', async (t) => {
   t.match(await read(() => errorReply(403, 'AccessDenied'), 9), [/AccessDenied/, 1]);
   t.match(await read(({ headers }, serve) =>
     (headers.range?.includes('=7-') === true ? serve() : errorReply(404, 'NoSuchKey')), 9),
-  [/NoSuchKey/]);
+  [/HTTP 404/]);
 });
 
 t.test('an upload that is sending buffered parts is not stalled', async (t) => {
