@@ -180,9 +180,10 @@ for (const [title, keys, chunkMs] of [['a slow target', 'parallel: 4', 2 * SECON
     t.strictSame([reads.length > 0, s.offline(...namesOf(8))], [true, []], 'a read is running');
 
     // These exceed the device, so they also need copies and catalogue parts.
-    for (let nr = 0; nr < 40; nr++) {
-      await s.clock.until(s.mount.write(`new${nr}`, bytesOf('new', 16 * KIB)), 30 * MINUTE_MS);
-    }
+    const write = async (): Promise<void> => {
+      for (let nr = 0; nr < 40; nr++) await s.mount.write(`new${nr}`, bytesOf('new', 16 * KIB));
+    };
+    t.equal(await s.clock.until(write().then(() => 'ok', String), 30 * MINUTE_MS), 'ok');
     t.strictSame(old.filter((key) => s.near.wholeReads.has(key)), []);
   });
 }
