@@ -8,7 +8,8 @@ import { problemsOf } from '../../host/cli/archive/status.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import type { MemoryTarget } from './memory_target.js';
-import { ONE, ON_DEMAND, Scene, TWO } from './scene.js';
+import type { Scene } from './scene.js';
+import { ONE, ON_DEMAND, TWO } from './scene.js';
 import { archived, recover, release } from './scene_steps.js';
 
 const PART = /^n\/\d/;

@@ -474,7 +474,7 @@ export class Selection implements AsyncDisposable {
       if (inodes.every((inode) => typeOf(inode) !== 'directory')) return states;
     }
     this.searched = await this.loadHistory();
-    return this.searched.lastStates(sorted, isIgnored);
+    return await this.searched.lastStates(sorted, isIgnored);
   }
 
   /** @param inherited the snapshot of a named directory above, if it has this one too */

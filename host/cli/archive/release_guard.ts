@@ -102,7 +102,7 @@ Promise<string | null> {
   await using volume = isRoot() ? await openSubtreeVolume(mountPoint).catch(() => null) : null;
   if (volume === null || await volume.lookUp(ROOT_INO, Buffer.from(STATE_DIR)) === undefined) {
     // Only a record shows that there is an archive: the volume may have another manager.
-    return (await readRecords(file)).length === 0 ? null : whyNoRecord(file);
+    return (await readRecords(file)).length === 0 ? null : await whyNoRecord(file);
   }
 
   await using state = await volume.openPath(STATE_DIR);
