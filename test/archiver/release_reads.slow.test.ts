@@ -173,7 +173,8 @@ async function draining(policy: string, chunkMs: number): Promise<{ s: Scene; re
 
 for (const [title, keys, chunkMs] of [['a slow target', 'parallel: 4', 2 * SECOND_MS],
   ['a slow target with one slot', 'parallel: 1', 2 * SECOND_MS],
-  ['a target that stalls', 'parallel: 2', 10 * MINUTE_MS]] as const) {
+  ['a target that stalls', 'parallel: 2', 10 * MINUTE_MS],
+  ['a target with one slot that hangs', 'parallel: 1', DAY_MS]] as const) {
   void t.test(`a waiting writer waits for no read of ${title}`, async (t) => {
     const { s, reads } = await draining(nearWith(keys), chunkMs);
     const old = s.containers();

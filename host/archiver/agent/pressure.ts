@@ -258,6 +258,7 @@ export class Pressure {
     this.state = nextState(facts);
     this.goalBytes = goalBytesOf(facts);
     this.ctx.targets.isSpaceShort = this.isOn;
+    for (const target of this.isOn ? this.ctx.targets.all : []) target.preempt();
 
     const nowMs = this.ctx.clock.monotonicMs();
     const elapsedMs = nowMs - this.updatedMs;

@@ -125,6 +125,8 @@ export interface SlotTurn extends Turn {
   hasPriority?: boolean;
   /** The task uploads to the target. */
   writes?: boolean;
+  /** `preempt` takes the slot away. The task retains no work, and ends at its next chunk. */
+  isPreemptible?: boolean;
 }
 
 interface Slot {
@@ -174,7 +176,11 @@ export class PooledTarget {
   /** Of the tasks in a slot. */
   private readonly latency = new Latency();
   private probing: Promise<void> | null = null;
-  private stalledSlots = 0;
+  /** The watches of stalled tasks. */
+  private readonly stalled = new Set<StallWatch>();
+  private readonly preempted = new WeakSet<StallWatch>();
+  /** Each function frees the slot of a running task. */
+  private readonly preemptible = new Set<() => void>();
   /** The error of the latest task that timed out in its slot. */
   private timeout: TargetError | null = null;
   private borrowers = 0;
@@ -313,11 +319,12 @@ export class PooledTarget {
   }
 
   get isJammed(): boolean {
-    return this.stalledSlots >= this.spec.parallel;
+    const holders = [...this.stalled].filter((watch) => !this.preempted.has(watch));
+    return holders.length >= this.spec.parallel;
   }
 
   get hasStalledTransfer(): boolean {
-    return this.stalledSlots > 0;
+    return this.stalled.size > 0;
   }
 
   /** See `TargetPool.stepLimitMs`. */
@@ -368,11 +375,17 @@ export class PooledTarget {
     const retained: Promise<unknown>[] = [];
     const held = this.hold(retained, turn.hasPriority === true, sent);
     held.watch.onChange(() => {
-      this.stalledSlots += held.watch.isStalled ? 1 : -1;
+      if (held.watch.isStalled) this.stalled.add(held.watch);
+      else this.stalled.delete(held.watch);
       const queues = [this.slots, this.prioritySlots, this.queueSlots, this.runs];
       for (const queue of this.isJammed ? queues : []) queue.turnAway(new StallError(this.name));
       if (held.watch.isStalled) this.pool.noteStall();
     });
+    const preempt = (): void => {
+      this.preempted.add(held.watch);
+      release();
+    };
+    if (turn.isPreemptible === true) this.preemptible.add(preempt);
     const startMs = this.clock.monotonicMs();
     try {
       return await task(held);
@@ -380,9 +393,16 @@ export class PooledTarget {
       if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
       throw e;
     } finally {
-      if (retained.length === 0) release();
-      else void Promise.allSettled(retained).then(release);
+      this.preemptible.delete(preempt);
+      if (retained.length > 0) void Promise.allSettled(retained).then(release);
+      else if (!this.preempted.has(held.watch)) release();
     }
+  }
+
+  /** Frees the slots of preemptible tasks at once, because a hung call cannot be cancelled. */
+  preempt(): void {
+    for (const free of this.preemptible) free();
+    this.preemptible.clear();
   }
 
   private async acquireSlot(kind: SlotKind, turn: SlotTurn): Promise<Slot> {

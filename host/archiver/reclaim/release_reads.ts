@@ -176,7 +176,7 @@ export class ReleaseReads {
     if (copy?.verified !== seen.verified) return;
 
     const health = await verifyCopy(ctx, id, copy, {
-      onChunk: () => { this.checkWanted(); },
+      checkWanted: () => { this.checkWanted(); },
       // A changed ledger stops the releases of other processes until the target accepts a part.
       keepsLedger: ctx.targets.get(copy.target).problem('write') !== null,
     });

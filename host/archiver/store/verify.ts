@@ -37,8 +37,8 @@ interface VerifyOptions {
   /** Compare only the size, unless the copy is in doubt or in its target's sample. */
   isRoutine?: boolean;
   onUnavailable?: () => void;
-  /** Can end the read by throwing. */
-  onChunk?: () => void;
+  /** Can end the read by throwing. Such a read gives its slot up when processes wait for space. */
+  checkWanted?: () => void;
   /** A good result is not recorded. */
   keepsLedger?: boolean;
 }
@@ -105,7 +105,7 @@ export function verifierOn(ctx: Context, { name, target }: Medium, options: Veri
 
 /** Reads a copy and records the result. A bad mark is removed when the copy reads correctly. */
 export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
-  { isRoutine = false, onUnavailable, onChunk, keepsLedger = false }: VerifyOptions = {}):
+  { isRoutine = false, onUnavailable, checkWanted, keepsLedger = false }: VerifyOptions = {}):
 Promise<Health> {
   const target = ctx.targets.get(copy.target);
   if (!target.isWorthTrying('read')) return 'unreachable';
@@ -116,6 +116,7 @@ Promise<Health> {
   let wasRead: boolean;
   try {
     wasRead = await target.withSlot(async (held) => {
+      checkWanted?.();
       // Only a read refutes a bad mark, and a cold object may have been thawed.
       const sizeOnly = (held.io.cold && isReadable(copy)) || skipsRead;
       if (copy.assumed === true && !sizeOnly) {
@@ -125,11 +126,11 @@ Promise<Health> {
         });
       }
       const isWarm = await checkObject(held, copy.key, copy, sizeOnly || copy.assumed === true,
-        undefined, onChunk);
+        undefined, checkWanted);
       // The size of an object on tape comes from a disk, and does not show that the drive works.
       if (!skipsRead) held.succeeded('read');
       return isWarm;
-    }, { hasAlternative: ctx.targets.skips.transfers });
+    }, { hasAlternative: ctx.targets.skips.transfers, isPreemptible: checkWanted !== undefined });
   } catch (thrown) {
     ctx.stop.check();
     const e = copyErrorOf(ctx, copy, thrown);
