@@ -315,6 +315,11 @@ export const KINDS: readonly Kind[] = [
     observeVolume: 'scoutfs archive policy --json',
   },
   {
+    name: 'state-directory',
+    works: `ls -A $DIR/.scoutfs-archive | diff /dev/null -
+      prints 'not permitted' chmod 755 $DIR/.scoutfs-archive`,
+  },
+  {
     name: 'mount-options',
     observeVolume: `awk '{print $4}' /etc/fstab | tr , '\\n' | sort
       findmnt -no VFS-OPTIONS $DIR | sort -u`,

@@ -24,7 +24,7 @@ const NO_ID = 0xffffffff;
 const SYMLINK_MODE = 0o120777;
 const RDEV_MAX = 0xffffffffn;
 const SIZE_MAX = 2n ** 52n;
-/** 34,000 years. */
+/** 37,000 years. */
 const TIME_NS_MAX = 2n ** 70n;
 const BLOCK = BigInt(BLOCK_BYTES);
 const CACHED_NAMES = 1000;
