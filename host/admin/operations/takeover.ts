@@ -13,7 +13,7 @@ import type { ArchiveHost } from './host.js';
 import { holdText, keepChangeText } from './keep_text.js';
 
 export interface TakenOverVolume {
-  status: 0 | 1;
+  status: Adoption['status'];
   /** False if the volume had all rights already. */
   isChanged: boolean;
   /** Null if the volume knew everything on the targets. */

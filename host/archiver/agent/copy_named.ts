@@ -8,7 +8,7 @@ import { catalogueNow } from '../copy/catalogue_now.js';
 import { copyNow } from '../copy/copy_now.js';
 import type { Healer } from '../keeper/heal.js';
 import { healNow } from '../keeper/heal_now.js';
-import { laggingTargets } from '../reclaim/release_evidence.js';
+import { hasFlawedLine, laggingTargets } from '../reclaim/release_evidence.js';
 import { BUSY_TEXT, isBusy, markBusy, unmarkBusy } from '../state/busy.js';
 import { countsForPolicy } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
@@ -169,9 +169,9 @@ async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: Rea
       if (behind.length > 0) {
         onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
           repair?.errors[0] ?? "see 'scoutfs archive status'"}`);
-      } else if (second.isFlawed(file.ino)) {
-        onFailure(file, 'it has a copy, but is not released, because its catalogue entry is '
-          + "incomplete or missing; see 'scoutfs archive status'");
+      } else if (second.hasFlaws && await hasFlawedLine(ctx, second, file.ino)) {
+        onFailure(file, 'it has a copy, but is not released, because the catalogue entry of it or '
+          + "of a directory above it is incomplete or missing; see 'scoutfs archive status'");
       }
     }
   } catch (e) {

@@ -238,8 +238,10 @@ export class Snapshot {
 
   private async keepLatest(byInode: Sorter): Promise<void> {
     let done = 0;
-    /** The inode that has its line, and the one whose latest line is invalid. */
-    let [previous, invalid] = ['', ''];
+    /** The last inode that has got its line. */
+    let previous = '';
+    /** The last inode whose latest line is invalid. */
+    let invalid = '';
     /** The line for an invalid directory, unless an earlier one follows. */
     let standIn: string | null = null;
 

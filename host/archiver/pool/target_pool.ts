@@ -75,9 +75,9 @@ const STEP_REQUESTS = 30;
 /** An unavailable object is reported until no reader has asked for it for this long. */
 const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
-/** A drive can be added, or can fail. */
 /** A changer may reply only after its current move. */
 const CHANGER_MOVE_MS = 120_000;
+/** A drive can be added, or can fail. */
 const FEATURES_VALID_MS = 60_000;
 /** One pipe, and the process behind it, can be slower than a drive. */
 const FEEDS_PER_DRIVE = 4;

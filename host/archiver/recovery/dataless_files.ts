@@ -37,6 +37,12 @@ import type { AdoptedTree } from './roll_forward.js';
 const REPLACED = "the dump's version had no copy; it gets its last archived version";
 const REMOVED = 'its data had no copy and is lost, so the file is removed';
 
+export interface DatalessListener extends LossListener {
+  onSuspect: (suspect: Suspect) => void;
+  /** Runs before a reported file is removed or replaced. */
+  beforeLoss: () => Promise<void>;
+}
+
 export interface Dataless {
   own: InodeLine;
   paths: Buffer[];
@@ -130,7 +136,7 @@ export class DatalessFiles {
    * @param lost those whose data nothing else can have
    * @returns the number of files, without the exempt ones
    */
-  async removeUnarchived(lost: InoBitmap, listener: LossListener): Promise<number> {
+  async removeUnarchived(lost: InoBitmap, listener: DatalessListener): Promise<number> {
     const { recovery } = this.tree;
     const reported = new InoBitmap();
     for await (const { own, own: { ino }, paths } of this.all()) {
@@ -147,7 +153,10 @@ export class DatalessFiles {
       for (const path of paths.slice(1)) recovery.loss(`${pathText(path)}: ${REMOVED}`);
       reported.add(ino);
     }
-    if (reported.size > 0) listener.syncLosses?.();
+    if (reported.size > 0) {
+      listener.syncLosses?.();
+      await listener.beforeLoss();
+    }
 
     let count = 0;
     for (const ino of reported) if (await this.remove(BigInt(ino))) count++;
@@ -155,7 +164,7 @@ export class DatalessFiles {
   }
 
   /** Gives the files their last archived versions. @returns the number of problems */
-  async replace(onSuspect: (suspect: Suspect) => void): Promise<number> {
+  async replace({ onSuspect, beforeLoss }: DatalessListener): Promise<number> {
     const { volume, replaceable, tree: { recovery, root, holdings, pins } } = this;
     if (replaceable.size === 0) return 0;
 
@@ -173,6 +182,7 @@ export class DatalessFiles {
           onSuspect({ path: file.paths[0] as Buffer, outcome: 'replaced', reason: REPLACED });
         }
         reported.add(newest.ino);
+        await beforeLoss();
         return true;
       },
     });

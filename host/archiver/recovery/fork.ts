@@ -185,7 +185,8 @@ Promise<Examination> {
 
   return {
     origin: { from: whole.from, open }, exact, hasForeignParts: foreign.length > 0,
-    state: { step: isRolling ? 'rollForward' : 'check', seq, checkSeq, fork, continued },
+    state: { step: isRolling ? 'rollForward' : 'check', seq, checkSeq, fork, continued,
+      hasLosses: isPending && storedFork !== null && stored.hasLosses === true },
   };
 }
 

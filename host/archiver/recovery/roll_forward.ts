@@ -54,6 +54,8 @@ import { userPaths } from './quarantine.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
 const ASIDE_NAME_BYTES = 200;
+const UNPRUNED_TEXT = 'the catalogue lacks a part or a line, so the files that it lacks are kept, '
+  + 'even if they were deleted';
 
 /** What `adopt` changes the users' tree with. */
 export interface AdoptedTree {
@@ -85,7 +87,8 @@ export class RollForward {
 
     if (!difference.isLate) {
       await this.renameAll();
-      if (!recovery.doubts.has('gaps')) await this.prune(root, ROOT_INO, null);
+      if (recovery.doubts.has('gaps')) recovery.warn(UNPRUNED_TEXT);
+      else await this.prune(root, ROOT_INO, null);
       await this.reportMovedAside();
     }
     await this.reportConflicts();

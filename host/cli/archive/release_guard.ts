@@ -8,7 +8,7 @@ import { effectsOf } from '../../admin/archive/effects.js';
 import { NO_TARGETS } from '../../admin/operations/no_targets.js';
 import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
-import type { Inode } from '../../archiver.js';
+import type { Inode, Range } from '../../archiver.js';
 import {
   Context, LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect,
   openSubtreeVolume, protectionOf, readConflict, readPins, readRecords, recordName, whyNoObject,
@@ -23,11 +23,6 @@ import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { userView } from './ls.js';
 import { isRoot, messageOf, withArchive } from './session.js';
-
-interface Range {
-  offset: number;
-  length: number;
-}
 
 /** The caller keeps `file` open, and closes it. */
 function inodeOf(file: ArchiveFile): Promise<Inode> {

@@ -4,10 +4,11 @@ import type { Test } from 'tap';
 import { TableBuilder } from '../../../host/archiver/catalogue/index/records.js';
 import { decodeLine, encodeLine } from '../../../host/archiver/catalogue/line.js';
 import { utcText } from '../../../host/archiver/catalogue/part_text.js';
+import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import { OfflinePlan } from '../../../host/archiver/recovery/offline/plan.js';
 import { DIR, FILE, inode, line } from '../catalogue/crafted.js';
 import { SIM_PLAN_EFFECTS } from '../forks/offline.js';
-import { AT_ONCE, ONE, Scene } from '../scene.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene } from '../scene.js';
 import { Archive, archived, file, findings } from './archive.js';
 
 const EARLIEST_NS = -(2n ** 63n) * 1_000_000_000n;
@@ -36,7 +37,8 @@ t.test('only the results that can lack the inode have status 1', async (t) => {
   for (const path of ['b', 'a/f', 'a', '/']) statuses.push((await a.restore(path)).status);
   t.strictSame([statuses, a.files()], [[0, 0, 1, 1], { 'a/f': 'f', 'b/g': 'g' }]);
 
-  const { status, leaves } = await a.rebuild();
+  const { status, leaves, openTips } = await a.rebuild();
+  t.equal(openTips.length, 1, "the inode's copy does not expire");
   t.strictSame([status, [...leaves.keys()]], [1, ['a/f', 'b/g']]);
   t.match(a.err, /^inode 6 \(new in directory inode 2\): .*invalid mtime/);
   t.notOk(await hasPlan(a));
@@ -84,6 +86,19 @@ t.test('a file whose line the reader would reject is named, and not released', a
   await s.once();
   t.strictSame(s.offline('corrupt', 'other'), ['other']);
   t.strictSame((await s.with((ctx) => ctx.catalogue.status())).failed, [Number(node.ino)]);
+});
+
+t.test('`copy` fails for a file below a directory without a line', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('corrupt');
+  await s.write('corrupt/file', 'other');
+  s.mount.find('corrupt').mtimeNs = 10n ** 29n;
+  await s.once();
+  const files = ['corrupt/file', 'other'].map((path) => ({ path, ino: s.mount.find(path).ino }));
+  const failed: string[] = [];
+  await s.with((ctx) => FileCommands.run(ctx, (commands) =>
+    commands.copy(files, ({ path }) => failed.push(path))));
+  t.strictSame(failed, ['corrupt/file']);
 });
 
 t.test('release 0.7.0 accepts the line of the earliest time', async (t) => {

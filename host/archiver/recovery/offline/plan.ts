@@ -184,7 +184,8 @@ export class OfflinePlan {
   /** @returns null if the chain has a flaw */
   private async encodeParts(headId: string): Promise<Chain | null> {
     const { store, warn, progress } = this.recovery;
-    const freeBytes = this.freeBytes = await this.o.scratch.freeBytes();
+    const freeBytes = await this.o.scratch.freeBytes();
+    this.freeBytes = freeBytes;
     let isValid = true as boolean;
     await using encoders = new Encoders(this.o, ({ heads, bodies, highestIno, end }) => {
       // What does not fit is only measured, so that the refusal can name the need.
