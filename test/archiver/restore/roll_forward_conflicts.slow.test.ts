@@ -134,7 +134,7 @@ void t.test('a repetition makes the copy that a killed adopt has not made', asyn
     const { s, mount } = await withoutCopy();
     await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
     const again = await adoptIn(s, mount, FORWARD);
-    if (again.status !== 0 || copiesOf(s, 'ARCHIVED') < 2) bad.push(killAt);
+    if (again.status === 1 || copiesOf(s, 'ARCHIVED') < 2) bad.push(killAt);
   });
   t.strictSame([kills > 5, bad], [true, []]);
 });

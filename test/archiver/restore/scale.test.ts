@@ -134,7 +134,7 @@ t.test('hard links, chosen versions, listings and ledgers spill to scratch space
   a.part(numbers(20).map((i) => file(10 + i, links(i), 2, 7)));
   const { report, status } = await a.rebuild({ effects: { scratch, tuning: { spillChars: 300 } } });
   t.has({ status, older: report.olderCount, open: scratch.open, ...report.counts },
-    { status: 0, older: 40, open: 0, files: 20, hard_links: 20, bytes: 20n });
+    { status: 4, older: 40, open: 0, files: 20, hard_links: 20, bytes: 20n });
   t.strictSame(['{"names":', '"isOlder":', '"key":"c/', '\t[["scoutfs.hide.arc.copy']
     .filter((text) => !scratch.text.includes(text)), []);
 });

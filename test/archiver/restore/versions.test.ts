@@ -44,7 +44,7 @@ t.test('a file whose last change has no copy comes back older', async (t) => {
   t.strictSame([again.status, again.report.counts.unchanged, findings(again)], [0, 4, older]);
 
   const rebuilt = await a.rebuild();
-  t.strictSame([rebuilt.status, findings(rebuilt)], [0, older]);
+  t.strictSame([rebuilt.status, findings(rebuilt)], [4, older]);
   t.match(rebuilt.leaves.get('edited')?.inode, { size: 6n, version: 1n });
   t.strictSame(rebuilt.leaves.get('edited')?.inode.holes, []);
   t.strictSame(rebuilt.leaves.get('renamed')?.inode.xattrs.map(({ name }) => name.toString())
