@@ -28,7 +28,7 @@ t.test('rebuild returns the last copied version of an edited file', NIGHTLY, asy
 
   await rig.wipe();
   const { status, json, err } = rig.archive('rebuild', rig.policy);
-  t.strictSame([status, pathsOf(json['problems'])], [0, []]);
+  t.strictSame([status, pathsOf(json['problems'])], [4, []]);
   t.strictSame(pathsOf(json['older']), ['appended', 'saved-by-rename']);
   t.match(err, /^appended: older version/m);
   t.ok(rig.read('appended') === numbers(100_000));
