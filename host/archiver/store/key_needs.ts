@@ -3,7 +3,8 @@
  *
  * Containers have their recipients in the ledgers. Catalogue parts have them only in their headers,
  * and keys change rarely, so a bisection reads few of those. It misses a key that was used between
- * two periods of another one, so all headers are read before an old identity is shown as unneeded.
+ * two periods of another one, so all headers, also those of the dumps, are read before an old
+ * identity is shown as unneeded, and before a policy drops a key.
  *
  *   state: arc.keys   {policy,at,counts}   the audit's count of the containers from before `at`
  */
@@ -12,7 +13,7 @@ import { forEachLimit } from '../../util/async.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { ContainerCodec } from '../codec/container_codec.js';
 import type { Keyring } from '../codec/keyring.js';
-import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
+import { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { STATE } from '../state/keys.js';
@@ -20,6 +21,7 @@ import type { Encoding, Ledger } from '../state/ledger.js';
 import { containerTimeMs, isReadable, ledgerDirs, ledgersIn } from '../state/ledger.js';
 import { collect, failureOf, unlessMissing } from '../targets/target.js';
 import type { Context, Effects } from './context.js';
+import { dumpsOn } from './dumps.js';
 import { walkLedgers } from './ledger_walk.js';
 
 const HEADER_READS_MAX = 16;
@@ -30,6 +32,8 @@ export interface KeyNeed {
   containers: number;
   /** Whether parts of the catalogue are among them. */
   catalogue: boolean;
+  /** The metadata dumps among them. They are counted only if a key could otherwise be dropped. */
+  dumps?: number;
 }
 
 export interface TargetKeys {
@@ -132,34 +136,72 @@ async function hasUnneededIdentity({ needs }: TargetKeys, keyring: Keyring): Pro
     needs.every(({ recipients }) => recipients.some((key) => current.includes(key)));
 }
 
-async function addTarget(keys: TargetKeys, { name, io, sealed, codec }: PooledTarget,
-  archive: string, isForStatus: boolean): Promise<void> {
-  const keyring = codec?.keys;
+async function addDumps(ctx: Context, keys: TargetKeys, target: PooledTarget, keyring: Keyring):
+Promise<void> {
+  // As with a part, the seal covers the key without its suffix.
+  const { io } = target;
+  const sealed = new SealedCatalogue({ ...io, get: (key, range) => io.get(`${key}.age`, range) },
+    keyring, ctx.archive.id, ctx.random);
+
+  await forEachLimit(await dumpsOn(target), HEADER_READS_MAX, async ({ key }) => {
+    const seal = await sealed.describe(key.replace(/\.age$/, '')).catch(unlessMissing);
+    if (seal === null) return;
+
+    const need = needOf(keys, seal.recipients);
+    need.dumps = (need.dumps ?? 0) + 1;
+    if (seal.problem !== null) keys.problems.push(`${seal.problem} (for the dump ${key})`);
+  });
+}
+
+/** @returns how to keep what a change of keys drops; null if it drops nothing */
+async function remedyForDropped(last: Keyring, next: Keyring): Promise<string | null> {
+  const untrusted = [...last.spec.recipients, ...last.spec.trusted].filter((k) => !next.trusts(k));
+  if (untrusted.length > 0) return `keep ${[...new Set(untrusted)].join(' and ')} in trust`;
+
+  const recipientsOf = async (keyring: Keyring): Promise<string[]> =>
+    (await keyring.identities().catch(() => [])).map(({ recipient }) => recipient);
+  const [had, has] = [await recipientsOf(last), await recipientsOf(next)];
+  const keepsIdentities = last.spec.recipients.some((key) => has.includes(key)) &&
+    had.every((key) => has.includes(key) || !last.trusts(key));
+  return keepsIdentities ? null : `keep the old identity in ${next.spec.identity}`;
+}
+
+async function addTarget(ctx: Context, keys: TargetKeys, target: PooledTarget,
+  isForStatus: boolean): Promise<void> {
+  const { name, io, sealed } = target;
+  const keyring = target.codec?.keys;
   assert(sealed !== null && keyring != null, 'an encrypted target has a keyring');
 
+  const last = isForStatus ? null : ctx.targets.find(name)?.codec?.keys;
+  const remedy = last == null ? null : await remedyForDropped(last, keyring);
+  const needsEvidence = async (): Promise<boolean> =>
+    remedy !== null || (isForStatus && await hasUnneededIdentity(keys, keyring));
+
   try {
-    const { parts, listErrors: [listError] } = await PartStore.list([io], archive);
+    const { parts, listErrors: [listError] } = await PartStore.list([io], ctx.archive.id);
     if (listError !== undefined) throw listError;
 
     const objects = parts.flatMap((part) => part.replicas[0]?.key ?? []);
     await addCatalogue(keys, sealed, objects);
-    if (!await hasUnneededIdentity(keys, keyring)) return;
+    if (!await needsEvidence()) return;
 
     await forEachLimit(objects, HEADER_READS_MAX, async (key) => {
       await addPart(keys, sealed, key);
     });
+    await addDumps(ctx, keys, target, keyring);
   } catch (e) {
     if (failureOf(e) === null) throw e;
-    // A lost target must not block the change of policy that replaces it.
-    if (!isForStatus || !await hasUnneededIdentity(keys, keyring)) return;
+    // A lost target must not block a change of policy that drops none of its keys.
+    if (!await needsEvidence()) return;
 
-    keys.problems.push(`target ${name}: cannot read which keys its catalogue needs, so keep the `
-      + `old identity (${asScoutfsError(e).message})`);
+    keys.problems.push(`target ${name}: cannot read which keys its catalogue and dumps need, so `
+      + `${remedy ?? 'keep the old identity'} (${asScoutfsError(e).message})`);
   }
 }
 
 /**
- * The catalogue of a target that is down is left out.
+ * The catalogue of a target that is down is left out. That is a problem if `targets` drop a key of
+ * the stored policy.
  * @param isForStatus reads only the ledgers that the last audit has not counted, and reports a
  *   catalogue that is left out if an old identity depends on it
  */
@@ -183,7 +225,7 @@ Promise<Map<string, TargetKeys>> {
     const keys = all.get(target.name);
     if (keys === undefined) continue;
     check(keys, target.codec?.keys?.writer());
-    await addTarget(keys, target, ctx.archive.id, isForStatus);
+    await addTarget(ctx, keys, target, isForStatus);
   }
   for (const [keys, result] of checks) {
     keys.problems = [...new Set([...keys.problems, await result ?? []].flat())];
