@@ -22,8 +22,9 @@ const AGE = xml('Age', 30);
 
 /** Checks a container of a target with the prefix `p/`, as a release does. */
 async function check(t: Test, reply: MockReply,
-  headersOf = (_key: string): Record<string, string> => ({ 'last-modified': CREATED })) {
-  const { s3, target } = await setup(t);
+  headersOf = (_key: string): Record<string, string> => ({ 'last-modified': CREATED }),
+  options = '') {
+  const { s3, target } = await setup(t, options);
   for (const key of ['c/1', 'c/2', 'n/1', 'scoutfs-archive.json']) {
     s3.objects.set(`p/${key}`, { bytes: Buffer.from('x'), storageClass: 'STANDARD', restore: 'none' });
   }
@@ -53,7 +54,11 @@ t.test('rules that delete current objects, or are not understood', async (t) => 
     [googleRule(AGE + xml('CreatedBefore', '2025-01-02')), inJanuary],
     [googleRule(AGE + xml('MatchesPrefix', 'logs/') + xml('MatchesPrefix', 'p/n/')), inJanuary],
     [googleRule(AGE + xml('MatchesPrefix', xml('Prefix', 'a') + xml('Prefix', 'p'))), inJanuary],
-    [googleRule(xml('MatchesStorageClass', 'ARCHIVE')), /deletes archived objects/],
+    [googleRule(xml('MatchesStorageClass', 'STANDARD')), /deletes archived objects/],
+    [googleRule(AGE + xml('MatchesColour', 'red')), /MatchesColour is not understood/],
+    [googleRule(AGE + xml('MatchesStorageClass', 'NEW')), /MatchesStorageClass is not understood/],
+    [googleRule(AGE + xml('CreatedBefore', 'soon')), /CreatedBefore is not understood/],
+    [s3Rule(xml('Filter', xml('And', xml('Not'))) + EXPIRE), /Not is not understood/],
     [googleRule(AGE, 'Shred'), /element Shred is not understood/],
     [googleRule(xml('IsLive', 'false')) + googleRule(AGE), /"#2"/],
   ];
@@ -90,6 +95,49 @@ t.test('a date of creation is compared with that of the object itself', async (t
   const withOlder = (key: string) =>
     ({ 'last-modified': key === 'p/c/2' ? 'Mon, 01 Jan 2024 00:00:00 GMT' : CREATED });
   t.match((await check(t, reply, withOlder)).result, /from 2024-01-31/);
+});
+
+t.test('a suffix counts if a key of the target can end with it', async (t) => {
+  const cases = [
+    ['', ['.tar', 'r', 'f.tar', '.gz', '.json', 'p/scoutfs-archive.json', '07', ''],
+      ['.tmp', '.TAR', '.tar.gz', '.sql.gz', 'backup.tar', 'log.json', '.age', '.dump', '.bad']],
+    [', compress: gzip', ['.tar.gz', '.gz'], ['.tar', '.age']],
+  ] as const;
+  for (const [options, harmful, harmless] of cases) {
+    const resultOf = async (suffixes: readonly string[]): Promise<string> => {
+      const conditions = suffixes.map((suffix) => xml('MatchesSuffix', suffix)).join('');
+      return (await check(t, configuration(googleRule(AGE + conditions)), undefined, options)).result;
+    };
+    t.equal(await resultOf(harmless), 'ok');
+    for (const suffix of harmful) t.match(await resultOf(['.tmp', suffix]), /deletes/, suffix);
+  }
+});
+
+t.test('a storage class counts if an object has it, or can get it', async (t) => {
+  const deleting = (name: string): string => googleRule(AGE + xml('MatchesStorageClass', name));
+  const moving = (conditions: string): string =>
+    xml('Rule', xml('Action', xml('SetStorageClass', 'ARCHIVE')) + xml('Condition', conditions));
+  const cases: [string, RegExp, { classOfLast?: string; options?: string }?][] = [
+    [deleting('ARCHIVE'), /^ok/],
+    [deleting('ARCHIVE') + moving(xml('MatchesPrefix', 'logs/')), /^ok/],
+    [deleting('ARCHIVE') + moving(AGE), /deletes/],
+    [deleting('STANDARD'), /deletes/],
+    [deleting('REGIONAL'), /deletes/],
+    [deleting('ARCHIVE'), /deletes/, { classOfLast: 'ARCHIVE' }],
+    [deleting('ARCHIVE'), /deletes/, { classOfLast: 'NEW' }],
+    [deleting('NEARLINE'), /deletes/, { options: ', class: nearline' }],
+  ];
+  for (const [rules, expected, { classOfLast = 'STANDARD', options } = {}] of cases) {
+    const headersOf = (key: string) =>
+      ({ 'x-goog-storage-class': key === 'p/c/2' ? classOfLast : 'STANDARD' });
+    t.match((await check(t, configuration(rules), headersOf, options)).result, expected, rules);
+  }
+
+  const { s3, target } = await setup(t);
+  s3.fault = ({ query }, serve) =>
+    (query.has('lifecycle') ? configuration(deleting('ARCHIVE')) : serve());
+  await target.put('scoutfs-archive.json', [Buffer.from('x')]);
+  t.equal(await outcome(target.checkExpiry?.() ?? Promise.resolve()), 'ok', 'without containers');
 });
 
 t.test("Google's header counts without the configuration", async (t) => {

@@ -13,16 +13,33 @@ import { serverTimeMs } from '../../env/calendar.js';
 import type { HttpResponse } from '../../env/http_client.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { MINUTE_MS } from '../tuning.js';
-import { MARKER_KEY } from './marker.js';
+import type { Form } from './marker.js';
+import { MARKER_KEY, formOf } from './marker.js';
 import type { S3Client, S3Request } from './s3_client.js';
 import { ANY_ROOT, S3Error } from './s3_client.js';
 import { firstOf, listObjects } from './s3_listing.js';
 import type { Expiry, Rule } from './s3_rules.js';
-import { expiriesOf, parseRules } from './s3_rules.js';
+import { HEX_DIGIT, expiriesOf, parseRules } from './s3_rules.js';
 import { ExpiryError, unlessMissing } from './target.js';
 
 /** A recovery needs no dump. In each of these, the first key is that of the oldest object. */
 const NEEDED_PREFIXES = ['c/', 'n/', MARKER_KEY];
+
+const RANDOM = HEX_DIGIT.repeat(8);
+const CONTAINER_EXTENSIONS: Readonly<Record<Form, string>> =
+  { plain: '.tar', compressed: '.tar.gz', encrypted: '.tar.gz.age' };
+
+/** Below `n/`, only the parts have an extension; index tables and owner records have none. */
+function endingsOf(prefix: string, form: Form): string[] {
+  if (prefix.startsWith('c/')) return [RANDOM + CONTAINER_EXTENSIONS[form]];
+  const sealed = form === 'encrypted' ? '.age' : '';
+  return [`${RANDOM}.gz${sealed}`, RANDOM + sealed];
+}
+
+/** Empty if it is unknown. */
+function classOf(head?: HttpResponse | null): string {
+  return head?.header('x-goog-storage-class') ?? head?.header('x-amz-storage-class') ?? '';
+}
 
 function announcedExpiries(head: HttpResponse | null, rules: readonly Rule[]): Expiry[] {
   const header = head?.header('x-amz-expiration') ?? '';
@@ -80,7 +97,7 @@ export class S3Lifecycle {
 
   private async firstExpiry(rules: readonly Rule[], onProgress?: () => void):
   Promise<Expiry | undefined> {
-    const found: Expiry[] = [];
+    const heads = new Map<string, HttpResponse | null>();
     for (const prefix of NEEDED_PREFIXES) {
       onProgress?.();
       const key =
@@ -90,10 +107,14 @@ export class S3Lifecycle {
         if (prefix === 'c/' && e instanceof S3Error && e.status > 0) return null;
         throw e;
       });
-      found.push(...this.configuredExpiries(prefix, head, rules));
-      found.push(...announcedExpiries(head, rules));
+      heads.set(prefix, head);
     }
 
+    const defaultClass = classOf(heads.get(MARKER_KEY));
+    const found = [...heads].flatMap(([prefix, head]) => [
+      ...this.configuredExpiries(prefix, head, rules, defaultClass),
+      ...announcedExpiries(head, rules),
+    ]);
     return found.sort((a, b) => a.atMs - b.atMs)[0];
   }
 
@@ -105,11 +126,16 @@ export class S3Lifecycle {
   }
 
   /** @param head null for an object that is stored now */
-  private configuredExpiries(prefix: string, head: HttpResponse | null, rules: readonly Rule[]):
-  Expiry[] {
-    const { client } = this;
-    const createdMs = serverTimeMs(head?.header('last-modified')) || nowMs(client.env.clock);
-    return rules.flatMap((rule) => expiriesOf(rule, client.prefix + prefix, createdMs));
+  private configuredExpiries(prefix: string, head: HttpResponse | null, rules: readonly Rule[],
+    defaultClass = ''): Expiry[] {
+    const { env, spec, prefix: root } = this.client;
+    const createdMs = serverTimeMs(head?.header('last-modified')) || nowMs(env.clock);
+    const endings = prefix === MARKER_KEY ? [root + prefix] : endingsOf(prefix, formOf(spec));
+
+    const written = prefix.startsWith('c/') ? spec.storageClass : null;
+    const stored = head === null ? written ?? defaultClass : classOf(head);
+    const classes = [stored, written ?? stored];
+    return expiriesOf(rules, { prefix: root + prefix, endings, classes, createdMs });
   }
 
   private async head(key?: string): Promise<HttpResponse | null> {

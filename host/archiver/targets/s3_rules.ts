@@ -3,7 +3,7 @@
  *
  * Invariants
  *   - a rule is harmless only if it is known to be: an unknown action counts as an expiry, and an
- *     unknown condition as one that matches
+ *     unknown condition as one that matches. The expiry names that element.
  *   - only the deletion of current versions counts. A transition keeps the data.
  */
 import type { XmlElement } from '@rgrove/parse-xml';
@@ -30,11 +30,31 @@ export interface Rule {
   name: string;
   /** It applies to the keys with one of these. */
   prefixes: string[];
+  suffixes: string[];
+  /** It applies to the objects in one of these storage classes; null for all. */
+  classes: string[] | null;
+  /** The storage classes to which it moves objects. */
+  transitions: string[];
   createdBeforeMs: number;
   /** Empty if it is harmless. */
   deletions: Deletion[];
 }
 
+/** Objects of one kind, as the conditions of a rule see them. */
+export interface Subject {
+  /** The beginning of their keys in the bucket. */
+  prefix: string;
+  /** The possible ends of their keys, in which `HEX_DIGIT` stands for any such digit. */
+  endings: readonly string[];
+  /** Those that they have or are written with. An empty name means that it is unknown. */
+  classes: readonly string[];
+  createdMs: number;
+}
+
+/** No key has this character. */
+export const HEX_DIGIT = '\0';
+
+const S3_FILTERS = new Set(['Prefix', 'Tag', 'And', 'ObjectSizeGreaterThan', 'ObjectSizeLessThan']);
 const HARMLESS_IN_S3 = new Set(['ID', 'Status', 'Filter', 'Prefix', 'Tag', 'Transition',
   'NoncurrentVersionTransition', 'NoncurrentVersionExpiration', 'AbortIncompleteMultipartUpload',
   'AbortMultipartUpload', 'ExpiredObjectDeleteMarker', 'DelMarkerExpiration',
@@ -44,6 +64,10 @@ const HARMLESS_IN_GOOGLE = new Set(['SetStorageClass', 'AbortIncompleteMultipart
 /** Google's conditions that no current object meets. The archive sets no custom time. */
 const UNMET_CONDITIONS = new Set(
   ['DaysSinceNoncurrentTime', 'NoncurrentTimeBefore', 'DaysSinceCustomTime', 'CustomTimeBefore']);
+/** Google's legacy classes count as the one that has replaced them. */
+const GOOGLE_CLASSES = new Map([['STANDARD', 'STANDARD'], ['MULTI_REGIONAL', 'STANDARD'],
+  ['REGIONAL', 'STANDARD'], ['DURABLE_REDUCED_AVAILABILITY', 'STANDARD'],
+  ['NEARLINE', 'NEARLINE'], ['COLDLINE', 'COLDLINE'], ['ARCHIVE', 'ARCHIVE']]);
 /** The last time that has a date. */
 const TIME_MS_MAX = 8.64e15;
 
@@ -53,6 +77,13 @@ function elementsOf(parent: XmlElement): XmlElement[] {
 
 function unknownDeletion({ name }: XmlElement): Deletion {
   return { ageMs: 0, fromMs: 0, unknown: name };
+}
+
+/** The remedy is to remove the action: without the condition, it would delete more. */
+function withUnknown(deletions: Deletion[], action: string, condition?: XmlElement): Deletion[] {
+  if (condition === undefined) return deletions;
+  const unknown = `${action} with the condition ${condition.name}`;
+  return deletions.map((deletion) => ({ unknown, ...deletion }));
 }
 
 /** Garage accepts 0 days. */
@@ -80,8 +111,16 @@ function s3Rule(rule: XmlElement, name: string): Rule {
   const tags = terms.flatMap((each) => children(each, 'Tag'));
   const needsTag = tags.some((tag) => field(tag, 'Key') !== '');
   const isOff = needsTag || field(rule, 'Status') === 'Disabled';
-  return { name, prefixes: [prefix], createdBeforeMs: Infinity,
-    deletions: isOff ? [] : elementsOf(rule).flatMap(s3Deletions) };
+  const unknown = terms.slice(1).flatMap(elementsOf).find((term) => !S3_FILTERS.has(term.name));
+  const deletions = isOff ? [] : elementsOf(rule).flatMap(s3Deletions);
+  return { name, prefixes: [prefix], suffixes: [''], classes: null, transitions: [],
+    createdBeforeMs: Infinity, deletions: withUnknown(deletions, 'Expiration', unknown) };
+}
+
+/** A list is a repeated element, or an element with a child for each value. */
+function valuesOf(list: XmlElement): string[] {
+  const items = elementsOf(list);
+  return (items.length > 0 ? items : [list]).map(({ text }) => text.trim());
 }
 
 function isUnmet({ name, text }: XmlElement): boolean {
@@ -90,21 +129,41 @@ function isUnmet({ name, text }: XmlElement): boolean {
   return UNMET_CONDITIONS.has(name);
 }
 
+/** For a condition that is not `isUnmet`. */
+function isUnderstood(condition: XmlElement): boolean {
+  const text = condition.text.trim();
+  switch (condition.name) {
+    case 'Age': case 'MatchesPrefix': case 'MatchesSuffix': return true;
+    case 'IsLive': return text === 'true';
+    case 'NumberOfNewerVersions': return text === '0';
+    case 'CreatedBefore': return !Number.isNaN(serverTimeMs(text));
+    case 'MatchesStorageClass': return valuesOf(condition).every((c) => GOOGLE_CLASSES.has(c));
+    default: return false;
+  }
+}
+
 function googleRule(rule: XmlElement, name: string): Rule {
   const conditions = children(rule, 'Condition').flatMap(elementsOf);
   const named = (wanted: string): XmlElement[] => conditions.filter((c) => c.name === wanted);
-  const prefixes = named('MatchesPrefix')
-    .flatMap((list) => (elementsOf(list).length > 0 ? elementsOf(list) : [list]))
-    .map(({ text }) => text.trim());
+  const listOf = (wanted: string): string[] | null =>
+    (named(wanted).length > 0 ? named(wanted).flatMap(valuesOf) : null);
   const createdBeforeMs = serverTimeMs(named('CreatedBefore')[0]?.text.trim()) || Infinity;
 
+  const actions = conditions.some(isUnmet) ? [] : children(rule, 'Action').flatMap(elementsOf);
   const [age] = named('Age');
   const deletion = age === undefined ? { ageMs: 0, fromMs: 0 } : afterDays(age);
-  const deletions = children(rule, 'Action').flatMap(elementsOf)
-    .filter((action) => !HARMLESS_IN_GOOGLE.has(action.name))
+  const deletions = actions.filter((action) => !HARMLESS_IN_GOOGLE.has(action.name))
     .map((action) => (action.name === 'Delete' ? deletion : unknownDeletion(action)));
-  return { name, prefixes: prefixes.length > 0 ? prefixes : [''], createdBeforeMs,
-    deletions: conditions.some(isUnmet) ? [] : deletions };
+
+  return {
+    name,
+    prefixes: listOf('MatchesPrefix') ?? [''],
+    suffixes: listOf('MatchesSuffix') ?? [''],
+    classes: listOf('MatchesStorageClass'),
+    transitions: actions.filter((action) => action.name === 'SetStorageClass').flatMap(valuesOf),
+    createdBeforeMs,
+    deletions: withUnknown(deletions, 'Delete', conditions.find((c) => !isUnderstood(c))),
+  };
 }
 
 export function parseRules(configuration: XmlElement): Rule[] {
@@ -115,12 +174,35 @@ export function parseRules(configuration: XmlElement): Rule[] {
   });
 }
 
-/** When a rule deletes an object of that age, if its key can begin with `prefix`. */
-export function expiriesOf(rule: Rule, prefix: string, createdMs: number): Expiry[] {
-  const covers = rule.prefixes.some((each) => prefix.startsWith(each) || each.startsWith(prefix));
-  if (!covers || createdMs >= rule.createdBeforeMs) return [];
+/** Compares as far as both reach, because anything can precede `ending`. */
+function canEndWith(ending: string, suffix: string): boolean {
+  for (let back = 1; back <= Math.min(ending.length, suffix.length); back++) {
+    const [own, wanted = ''] = [ending.at(-back), suffix.at(-back)];
+    if (own === HEX_DIGIT ? !/[\da-f]/.test(wanted) : own !== wanted) return false;
+  }
+  return true;
+}
 
-  const expiries = rule.deletions.map(({ ageMs, fromMs, ...rest }) =>
-    ({ rule: rule.name, atMs: Math.max(fromMs, createdMs + ageMs), ...rest }));
-  return expiries.filter(({ atMs }) => atMs < TIME_MS_MAX);
+/** Whether a rule can apply, whatever the storage class. */
+function selects(rule: Rule, { prefix, endings, createdMs }: Subject): boolean {
+  return createdMs < rule.createdBeforeMs &&
+    rule.prefixes.some((each) => prefix.startsWith(each) || each.startsWith(prefix)) &&
+    rule.suffixes.some((suffix) => endings.some((ending) => canEndWith(ending, suffix)));
+}
+
+function canBeSameClass(a: string, b: string): boolean {
+  const [first, second] = [GOOGLE_CLASSES.get(a), GOOGLE_CLASSES.get(b)];
+  return first === undefined || second === undefined || first === second;
+}
+
+/** When each rule that can apply deletes such an object. */
+export function expiriesOf(rules: readonly Rule[], subject: Subject): Expiry[] {
+  const selecting = rules.filter((rule) => selects(rule, subject));
+  const reachable = [...subject.classes, ...selecting.flatMap((rule) => rule.transitions)];
+  const isReachable = (name: string): boolean => reachable.some((c) => canBeSameClass(c, name));
+
+  return selecting.filter(({ classes }) => classes?.some(isReachable) ?? true)
+    .flatMap(({ name, deletions }) => deletions.map(({ ageMs, fromMs, ...rest }) =>
+      ({ rule: name, atMs: Math.max(fromMs, subject.createdMs + ageMs), ...rest })))
+    .filter(({ atMs }) => atMs < TIME_MS_MAX);
 }
