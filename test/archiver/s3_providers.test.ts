@@ -8,6 +8,7 @@ import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { createServer as createTlsServer } from 'node:tls';
 import t from 'tap';
+import { ListedNotFoundError } from '../../host/archiver/targets/s3_errors.js';
 import { collect, isRefusal } from '../../host/archiver/targets/target.js';
 import { DAY_MS } from '../../host/archiver/tuning.js';
 import { realClock } from '../../host/env/clock.js';
@@ -213,6 +214,8 @@ t.test('a 404 for a listed object is a refusal', async (t) => {
     t.match(await outcome(collect(target.get(key))), expected, key);
     t.match(await outcome(collect(target.get(key, { offset: 1, length: 1 }))), expected, key);
   }
+
+  t.type(await target.stat('c/12').catch((e: unknown) => e), ListedNotFoundError);
 
   s3.fault = ({ key }) => (key === '' ? DENIED : errorReply(404, 'NoSuchKey'));
   t.match(await outcome(target.stat('c/13')), /^refused/, 'without a listing, nothing is missing');

@@ -26,6 +26,7 @@ import {
   newContainerKey, objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
+import { ListedNotFoundError } from '../targets/s3_errors.js';
 import type { Range, Receipt, Target } from '../targets/target.js';
 import {
   ExpiryError, NetworkReadError, TargetError, UnavailableError, UnlistedError, detailOf, failureOf,
@@ -379,13 +380,23 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
   if (isReadable(copy) && failureOf(why) !== 'missing') await ctx.volume.sync();
 }
 
+/** The copy then permits no release, and the healer reads it again (`unreadable.ts`). */
+export async function markFailing(ctx: Store, id: bigint, copy: Copy): Promise<void> {
+  await updateCopy(ctx, id, copy, { failing: ctx.now() });
+  await requestRepair(ctx, id, []);
+  await ctx.volume.sync();
+}
+
 interface ProbeOptions {
   marksBad?: boolean;
   /** By default, those of the stored policy. */
   targets?: Store['targets'];
   /** Other data will be given up for the copy, so its storage must not be going to delete it. */
   mustLast?: boolean;
-  /** Called if it expires, or is new and missing on a network mount. It is then `unreachable`. */
+  /**
+   * Called if it expires, is listed but not found, or is new and missing on a network mount. It is
+   * then `unreachable`.
+   */
   onDoubt?: (reason: string) => void;
 }
 
@@ -415,6 +426,12 @@ Promise<Health> {
     if (thrown instanceof ExpiryError) onDoubt?.(thrown.message);
     if (failureOf(e) === null) throw e;
     target.failed('read', e);
+
+    if (e instanceof ListedNotFoundError && await target.probe('read')) {
+      onDoubt?.(e.message);
+      const isNew = copy.failing === undefined && copy.old === null;
+      if (marksBad && isNew) await markFailing(ctx, id, copy);
+    }
     return 'unreachable';
   }
 }

@@ -13,6 +13,7 @@ import type { S3Request } from './s3_client.js';
 import { S3Client, S3Error, children, field } from './s3_client.js';
 import { S3Connections } from './s3_connections.js';
 import { S3Downloader } from './s3_download.js';
+import { ListedNotFoundError } from './s3_errors.js';
 import { S3Lifecycle } from './s3_lifecycle.js';
 import { firstOf, listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
 import { NO_MULTIPART } from './s3_multipart.js';
@@ -21,7 +22,7 @@ import { S3Versions } from './s3_versions.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetEnv, ThawPurpose, Upload,
 } from './target.js';
-import { checkKey, checkRange, failureOf, unlessMissing } from './target.js';
+import { checkKey, checkRange, detailOf, failureOf, unlessMissing } from './target.js';
 
 const REMEMBERED_MAX = 100_000;
 const ALREADY_THAWING = new Set(['RestoreAlreadyInProgress', 'ObjectAlreadyInActiveTierError']);
@@ -210,7 +211,10 @@ export class S3Target implements Target {
   private async confirmed(request: S3Request & { key: string }, e: unknown): Promise<unknown> {
     if (!(e instanceof S3Error) || e.kind !== 'missing' || e.status !== 404) return e;
     if ((await firstOf(this.list(request.key)))?.key !== request.key) return e;
-    return this.client.error(request, 'refused', 'HTTP 404, although the bucket lists the object; '
-      + "check the server's log and its key service (KMS)");
+
+    const refusal = this.client.error(request, 'refused', 'HTTP 404, although the bucket lists the '
+      + "object; check the server's log and its key service (KMS)");
+    const isContainer = request.key.startsWith('c/');
+    return isContainer ? new ListedNotFoundError(this.name, detailOf(refusal)) : refusal;
   }
 }
