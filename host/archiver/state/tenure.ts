@@ -38,7 +38,7 @@ export interface Tenure {
   inheritedMs: number;
   /** Only open tips keep `inheritedMs` set. */
   isTakenOver?: boolean;
-  /** Absent in the original timeline. */
+  /** Absent in the original timeline, until a dispute. */
   timeline?: Timeline | undefined;
   /** The former owner's `keep`, until a takeover. */
   formerKeepMs?: number | null | undefined;
