@@ -8,11 +8,13 @@ import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { STATE } from '../../host/archiver/state/keys.js';
 import { Stop } from '../../host/archiver/stop.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { SPARE_DIR, STATE_FILE } from '../../host/archiver/volume/state_paths.js';
 import { RELEASE } from '../../host/env/release.js';
 import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
+import { purgeIn } from './purge_scene.js';
 import { adoptIn, rebuildIn, takeover, treeOf } from './restore/site.js';
 import type { Scene } from './scene.js';
 import { AT_ONCE, ONE } from './scene.js';
@@ -180,6 +182,43 @@ for (const how of ['run --once', 'an agent']) {
   });
 }
 
+void t.test("a running original disputes in time for its clone's next sweep", async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const stop = new Stop(s.clock);
+  const original = runAgent(s.effects(), stop);
+  await s.clock.advance(MINUTE_MS);
+  const clone = s.cluster.clone().mount();
+  clone.unlink('a');
+  for (let i = 0; i < 3; i++) await s.once(clone.volume());
+  await s.clock.advance(5 * MINUTE_MS);
+  stop.stop();
+  await s.clock.until(original);
+
+  for (let i = 0; i < 3; i++) {
+    await s.once(clone.volume());
+    await s.clock.advance(31 * DAY_MS);
+  }
+  t.equal(s.containers().length, 1);
+});
+
+void t.test('a dispute stops a purge that has begun', async (t) => {
+  const s = await archived(POLICY);
+  const clone = s.cluster.clone().mount();
+  clone.unlink('a');
+  await s.once(clone.volume());
+  const before = new Set(keysOf(s));
+  await s.once();
+  const disputes = [...s.near.objects].filter(([key]) => !before.has(key));
+  for (const [key] of disputes) s.near.objects.delete(key);
+
+  s.near.onStep = ({ op, key }) => {
+    if (op !== 'list' || key !== 'c/') return;
+    for (const [name, object] of disputes) s.near.objects.set(name, object);
+  };
+  await t.rejects(s.with((ctx) => purgeIn(ctx, 'a'), clone.volume()), /archive takeover/);
+  t.equal(s.containers().length, 1);
+});
+
 void t.test('an outdated clone suspends expiry until a takeover, and nothing else', async (t) => {
   const s = await archived(POLICY);
   const clone = s.cluster.clone().mount();
@@ -196,6 +235,39 @@ void t.test('an outdated clone suspends expiry until a takeover, and nothing els
   await s.once(clone.volume());
   t.strictSame([await outlastKeep(s, s.mount), s.containers().length], ['', 1]);
   t.equal(ownerKeys(s).length, 1);
+});
+
+void t.test('a dispute that arrives while a part is being written opens no tip', async (t) => {
+  const s = await archived(POLICY);
+  const clone = s.cluster.clone().mount();
+  await s.write('b');
+  await s.once();
+  const before = new Set(keysOf(s));
+  await s.once(clone.volume());
+  const disputes = [...s.near.objects].filter(([key]) => !before.has(key));
+  t.equal(disputes.length, 1);
+  for (const [key] of disputes) s.near.objects.delete(key);
+
+  // The writer has listed the target, and is about to claim the part's number.
+  const writer = s.mount.volume();
+  let isListed = false;
+  s.near.onStep = ({ op }) => { isListed ||= op === 'list'; };
+  writer.onStep = async (op) => {
+    if (!isListed || !op.startsWith('setxattr')) return;
+    writer.onStep = null;
+    for (const [key, object] of disputes) s.near.objects.set(key, object);
+    await using other = await Context.open(s.effects(), { mode: 'command' });
+    t.match(await other.catalogue.ownership(), { interim: true });
+  };
+  s.mount.mkdir('d');
+  s.cluster.commitAll();
+  t.match(await s.with((ctx) => ctx.catalogue.write(), writer), { parts: 1 });
+  t.equal(writer.onStep, null, 'the dispute has arrived');
+
+  await s.write('c');
+  t.strictSame(await s.once(), []);
+  t.equal((await rebuildIn(s)).status, 0, 'no tip is open');
+  t.match(await takeover(s), { openTips: { length: 0 } });
 });
 
 void t.test('an outdated dump does not dispute the ownership', async (t) => {

@@ -191,6 +191,8 @@ class Purger {
     };
     const request = { step, timeMs: this.timeMs, containers, erasureOf };
     let changes = 0;
+    // The search can take hours, and the purge's own catalogue part can provoke a dispute.
+    await checkMayDelete(this.ctx);
     await sweep(this.ctx, { purge: request, onVerdict: ({ id }, v) => {
       if (v.action !== 'keep') {
         changes++;
@@ -202,6 +204,19 @@ class Purger {
     } });
     await writeCatalogue(this.ctx);
     return changes;
+  }
+}
+
+/** @throws NOT_OWNER; EPERM */
+async function checkMayDelete(ctx: Context): Promise<void> {
+  const { tenure } = await ctx.catalogue.checkOwner();
+  if (tenure.isTakenOver === true) {
+    throw errnoError('EPERM', "the archive has an open tip, so nothing inherited is deleted: see "
+      + "'scoutfs archive status'");
+  }
+  if (tenure.inheritedMs > 0) {
+    throw errnoError('EPERM', 'this volume has inherited the archive, and deletes nothing of it: '
+      + "run 'scoutfs archive takeover' first");
   }
 }
 
@@ -232,15 +247,7 @@ async function checkPath({ volume }: Context, source: Source): Promise<string> {
 /** @throws ENOENT if the archive has no trace of the path; NOT_OWNER; EAGAIN */
 export async function purge(ctx: Context, source: Source, o: PurgeOptions): Promise<Purged> {
   const path = await checkPath(ctx, source);
-  const { tenure } = await ctx.catalogue.checkOwner();
-  if (tenure.isTakenOver === true) {
-    throw errnoError('EPERM', "the archive has an open tip, so nothing inherited is deleted: see "
-      + "'scoutfs archive status'");
-  }
-  if (tenure.inheritedMs > 0) {
-    throw errnoError('EPERM', 'this volume has inherited the archive, and deletes nothing of it: '
-      + "run 'scoutfs archive takeover' first");
-  }
+  await checkMayDelete(ctx);
   await (o.confirm ? writeCatalogue(ctx) : ctx.state.settle(ctx.clock));
 
   await using history = new PurgeHistory(ctx, path);
