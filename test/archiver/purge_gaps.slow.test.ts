@@ -7,8 +7,8 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
-import { SECRET, fill, holders, purged, restored } from './purge_scene.js';
-import { archive, removeTree } from './restore/site.js';
+import { SECRET, fill, holders, purgeIn, purged, restored } from './purge_scene.js';
+import { archive, rebuildIn, removeTree, takeover } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 
 /** Runs the agent, and deletes the catalogue parts that it writes. */
@@ -50,6 +50,55 @@ for (const hasLaterPart of [false, true]) {
     t.ok(await restored(s, 'x', atMs) === SECRET.toString(), 'y keeps its earlier version');
   });
 }
+
+for (const isRebuilt of [false, true]) {
+  void t.test(`only a lost part has a moved file's version; rebuilt: ${isRebuilt}`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await s.write('x');
+    await archive(s);
+    await s.mount.write('x', SECRET);
+    await loseNextPart(s);
+    s.mount.rename('x', 'y');
+    await s.write('y');
+    await archive(s);
+    await archive(s);
+    const { mount } = isRebuilt ? await rebuildIn(s, { allowGaps: true }) : s;
+    if (isRebuilt) await takeover(s, mount.volume());
+
+    const { isComplete, lines } = await s.with((ctx) => purgeIn(ctx), mount.volume());
+    t.strictSame(await holders(s), ['near'], 'the version is kept');
+    t.notOk(isComplete);
+    t.strictSame(new Set(lines.map((line) => `${line.action} ${'path' in line && line.path}`)),
+      new Set(['keep y']));
+  });
+}
+
+void t.test('only lost parts have a file that has passed through the path', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('d');
+  await archive(s);
+  await s.mount.write('x', SECRET);
+  await loseNextPart(s);
+  s.mount.rename('x', 'd/x');
+  await loseNextPart(s);
+  removeTree(s.mount, 'd');
+  t.match(await assertNoFalseSuccess(t, s), /catalogue is incomplete/);
+});
+
+void t.test('a corrupt part is a reason for doubt', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('d');
+  await archive(s);
+  const before = new Set(s.near.objects.keys());
+  await s.mount.write('x', SECRET);
+  await archive(s);
+  for (const key of s.near.objects.keys()) {
+    if (/^n\/\d/.test(key) && !before.has(key)) s.near.corrupt(key, 20);
+  }
+  s.mount.rename('x', 'd/x');
+  removeTree(s.mount, 'd');
+  await assertNoFalseSuccess(t, s);
+});
 
 void t.test('only a lost part has a move into the path', async (t) => {
   const s = await movedIn();

@@ -24,7 +24,10 @@ import {
 } from '../../catalogue/identity.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { Lineage } from '../../catalogue/lineage.js';
+import { numberOfId } from '../../catalogue/part.js';
 import type { PartStore, ReadFailure } from '../../catalogue/part_store.js';
+import type { CatalogueState } from '../../catalogue/state.js';
+import { StateFiles } from '../../catalogue/state.js';
 import type { PathHistory, Span } from '../../catalogue/history.js';
 import { History, entryOf } from '../../catalogue/history.js';
 import type { FoundMember } from '../../format/container_repack.js';
@@ -36,6 +39,7 @@ import type { MemberRange } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
+import { ExistingFiles } from './existing_files.js';
 import { PurgeWarnings } from './warnings.js';
 
 /** `moved`: it is related to the path, but is the history of another one. */
@@ -47,6 +51,8 @@ export interface ListedMember extends MemberRange {
   /** All names of a purged version; otherwise the last names of the files that keep it. */
   paths: string[];
 }
+
+type Header = Pick<FoundMember, 'path' | 'ino'>;
 
 /** One file's use of a member. */
 interface Claim extends Omit<ListedMember, 'paths'> {
@@ -128,6 +134,23 @@ async function retainedStore(ctx: Context): Promise<PartStore> {
   });
 }
 
+/** @param state from before the listing, which lacks the parts that were confirmed later */
+async function hasLostPart({ volume }: Context, history: History, state: CatalogueState):
+Promise<boolean> {
+  if (!history.isComplete) return true;
+
+  await using files = await StateFiles.open(volume);
+  const { floor } = await files.read();
+  const ids = new Set(history.parts.map(({ id }) => id));
+  // A rebuilt volume has no entry for a part that was lost before the rebuild.
+  const hasBrokenLink = history.headers.some(({ previous }) =>
+    previous !== null && !ids.has(previous) && numberOfId(previous) >= floor);
+  if (hasBrokenLink) return true;
+
+  const next = numberOfId(state.head ?? '0') + 1;
+  return await files.firstUnlisted({ ...state, floor, next }, (id) => ids.has(id)) !== undefined;
+}
+
 export class PurgeHistory implements AsyncDisposable {
   /** The highest number of a part that has the path, in any timeline; null if none has. */
   lastPart: number | null = null;
@@ -151,19 +174,28 @@ export class PurgeHistory implements AsyncDisposable {
   private readonly formerDirs: Periods;
   /** By branch: when its volume got the archive. Earlier inode numbers are another volume's. */
   private readonly volumeSinceMs = new Map<number, number>();
+  private readonly existing: ExistingFiles;
+  /** A version in an older container is unlisted only because it has expired. */
+  private unexpiredSinceMs = 0;
 
   constructor(private readonly ctx: Context, private readonly path: string) {
     this.entries = new SpillTable(ctx.spill);
     this.aliases = new Periods(ctx.spill);
     this.formerDirs = new Periods(ctx.spill);
+    this.existing = new ExistingFiles(ctx);
   }
 
   /** @throws EAGAIN */
   async read(scratch: Scratch): Promise<void> {
     const { ctx } = this;
+    const state = await ctx.catalogue.state();
     const lineage = await Lineage.allTimelines(await retainedStore(ctx));
     await using history = await History.load(lineage, scratch,
       { warn: (message) => { ctx.log.warn(message); } });
+    if (await hasLostPart(ctx, history, state)) this.warnings.addIncompleteCatalogue();
+    else this.unexpiredSinceMs = history.parts[0]?.timeMs ?? 0;
+
+    await this.existing.open();
     await using file = new SpillTable(ctx.spill);
     await using directory = new SpillTable(ctx.spill);
     this.goneMs = this.endMs(history, 0);
@@ -194,7 +226,23 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   /** Of a member that the catalogue does not list, according to its tar header. */
-  async fateOf(id: bigint, { path, ino }: Pick<FoundMember, 'path' | 'ino'>): Promise<Fate> {
+  async judgeUnlisted(id: bigint, header: Header): Promise<Pick<ListedMember, 'fate' | 'paths'>> {
+    const { path, ino } = header;
+    const fate = await this.fateByNames(id, header);
+    const timeMs = containerTimeMs(id);
+    const mayBeKept = fate === 'purged' && ino !== null && timeMs >= this.unexpiredSinceMs;
+    const name = mayBeKept ? await this.existing.nameOf(ino, timeMs) : null;
+    return name === null ? { fate, paths: [path] } : { fate: 'moved', paths: [name] };
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.entries[Symbol.asyncDispose]();
+    await this.aliases[Symbol.asyncDispose]();
+    await this.formerDirs[Symbol.asyncDispose]();
+    await this.existing[Symbol.asyncDispose]();
+  }
+
+  private async fateByNames(id: bigint, { path, ino }: Header): Promise<Fate> {
     const offset = /\.segment\/(\d{20})$/.exec(path)?.[1];
     const isSegment = offset !== undefined &&
       path === latin1(segmentPath(Buffer.from(this.path, 'latin1'), BigInt(offset)));
@@ -211,12 +259,6 @@ export class PurgeHistory implements AsyncDisposable {
       await this.aliases.covers(`time before ${path}`, timeMs);
     if (mayBeRelated) this.warnings.addUnidentified(path);
     return 'other';
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.entries[Symbol.asyncDispose]();
-    await this.aliases[Symbol.asyncDispose]();
-    await this.formerDirs[Symbol.asyncDispose]();
   }
 
   private includes(path: string): boolean {
@@ -340,6 +382,7 @@ export class PurgeHistory implements AsyncDisposable {
     for (const [file, verdict] of verdicts) {
       await this.addClaims(file, verdict);
       if (verdict.fate === 'purged') await this.addAliases(history, file, crtimeNs);
+      if (verdict.exists) await this.addExisting(file, verdict.name);
 
       const hasVanished = verdict.fate === 'other' && !verdict.exists &&
         file.some(({ segments }) => segments.length > 0);
@@ -382,6 +425,12 @@ export class PurgeHistory implements AsyncDisposable {
         if (fate === 'purged') this.containers.add(BigInt(id));
         await this.add(BigInt(id), { at, length, sha256, fate, path, from, end, exists });
       }
+    }
+  }
+
+  private async addExisting(file: readonly Sighting[], name: string): Promise<void> {
+    for (const { branch, ino } of file) {
+      await this.existing.add(this.volumeSinceMs.get(branch) ?? 0, ino, name);
     }
   }
 

@@ -182,8 +182,8 @@ class ContainerSearch {
     const found = await this.ctx.targets.get(copy.target).withSlot((held) =>
       listMembers(copy, (range) => collect(readRange(held, copy, range))));
     for (const member of found.filter(({ at }) => !this.members.has(at))) {
-      const fate = await this.history.fateOf(this.ledger.id, member);
-      this.members.set(member.at, { ...member, fate, paths: [member.path] });
+      const judged = await this.history.judgeUnlisted(this.ledger.id, member);
+      this.members.set(member.at, { ...member, ...judged });
     }
   }
 
@@ -289,7 +289,7 @@ class ContainerSearch {
     const purged = new Set(this.purged.map(({ sha256 }) => sha256));
     for (const member of scan.members) {
       const isPurged = listed.has(member.sha256) ? purged.has(member.sha256)
-        : await this.history.fateOf(this.ledger.id, member) === 'purged';
+        : (await this.history.judgeUnlisted(this.ledger.id, member)).fate === 'purged';
       if (!isPurged) continue;
       this.isInOtherObject = true;
       return "it has the data, but this volume does not know it: delete it if 'scoutfs archive "

@@ -28,6 +28,7 @@ export class PurgeWarnings {
     change: { count: 0, examples: new Set<string>() },
   };
   private isDeletionRecorded = true;
+  private isCatalogueComplete = true;
   private readonly unidentified = new Set<string>();
   private readonly successors = new Set<string>();
 
@@ -38,6 +39,10 @@ export class PurgeWarnings {
 
   addUnrecordedDeletion(): void {
     this.isDeletionRecorded = false;
+  }
+
+  addIncompleteCatalogue(): void {
+    this.isCatalogueComplete = false;
   }
 
   addUnidentified(path: string): void {
@@ -53,6 +58,10 @@ export class PurgeWarnings {
     if (!this.isDeletionRecorded) {
       yield `the catalogue does not have the deletion of ${shown} yet, so files that were moved `
         + 'into it are unknown; --confirm writes the catalogue first';
+    }
+    if (!this.isCatalogueComplete) {
+      yield 'the catalogue is incomplete, because a part is lost or corrupt, so files that were '
+        + `moved into ${shown} may be unknown; purge their earlier names`;
     }
     for (const event of ['deletion', 'change'] as const) {
       const { count, examples } = this.vanished[event];
