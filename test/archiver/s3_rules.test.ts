@@ -149,6 +149,7 @@ t.test("Google's header counts without the configuration", async (t) => {
 t.test('a bucket without rules differs from one that hides them, after one request', async (t) => {
   const replies: [MockReply, string | null][] = [
     [errorReply(404, 'NoSuchLifecycleConfiguration'), null],
+    [errorReply(404, 'NoSuchKey'), null],
     [{ status: 404 }, null],
     [{ status: 204 }, null],
     [errorReply(501, 'NotImplemented'), null],
