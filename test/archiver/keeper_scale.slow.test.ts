@@ -20,6 +20,7 @@ import type { Context } from '../../host/archiver/store/context.js';
 import { keyNeeds } from '../../host/archiver/store/key_needs.js';
 import { LedgerWatch, missingLedgers } from '../../host/archiver/store/live_totals.js';
 import { requestRepair, setFact } from '../../host/archiver/store/objects.js';
+import { verifyCopies } from '../../host/archiver/store/verify.js';
 import type { Tuning } from '../../host/archiver/tuning.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
@@ -29,6 +30,7 @@ import { forEachLimit } from '../../host/util/async.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { release } from './scene_steps.js';
 
 const COUNT = 24;
 const NAMES = Array.from({ length: COUNT }, (_, nr) => `f${nr}`);
@@ -314,7 +316,7 @@ void t.test("status of a large archive starts from the keeper's check for lost l
   t.equal((await s.status()).lostLedgers, 2, 'unless that is old');
 });
 
-void t.test('status reads a bounded number of ledgers while a target is filled', async (t) => {
+void t.test('status counts a bounded number of containers while a target is filled', async (t) => {
   const s = await archive(ONE, { statusContainers: 5 });
   await addFar(s, TWO);
   t.match(problemsOf(await s.status()), [/far lacks .* 5 containers/, /^19 more containers/]);
@@ -322,6 +324,17 @@ void t.test('status reads a bounded number of ledgers while a target is filled',
     t.hasStrict(await statusOf(s, options),
       { uninspectedContainers: 0, targets: [{}, { missingCopies: COUNT }] }, '--all and metrics');
   }
+});
+
+void t.test('status finds a file without data beyond that number', async (t) => {
+  const s = await archive(ONE, { statusContainers: 0 });
+  await s.write('lost');
+  await s.once();
+  await release(s, 'lost');
+  await s.once();
+  s.corrupt(s.near, 'lost');
+  await s.with((ctx) => verifyCopies(ctx, ctx.targets.all, [], () => undefined));
+  t.hasStrict(await s.status(), { noData: { files: 1 } });
 });
 
 void t.test('status counts the keys of only those containers that follow the audit', async (t) => {

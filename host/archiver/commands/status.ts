@@ -47,7 +47,7 @@ import { filesWithoutData } from '../store/no_data.js';
 import { MINUTE_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
 import type { Row } from '../volume/row.js';
-import { RowLookup, readPosix, tasksAhead } from '../volume/row_pages.js';
+import { RowLookup, readPosix, readRows, tasksAhead } from '../volume/row_pages.js';
 import type { IndexSample, Position, Space } from '../volume/volume.js';
 import { ROOT_INO, isBefore } from '../volume/volume.js';
 import type { Backlog } from './status_backlog.js';
@@ -122,7 +122,7 @@ export interface ArchiveStatus {
   noData: { files: number; examples: { ino: bigint; path: Buffer }[] };
   /** Containers that files need and that have no good copy on any target. */
   lost: { containers: number; bytes: number };
-  /** Marked for repair and not read. If there are any, counts of copies and losses are minimums. */
+  /** Marked for repair and not counted. If there are any, the counts of copies are minimums. */
   uninspectedContainers: number;
   failed: {
     files: number;
@@ -280,7 +280,7 @@ export class StatusReader {
     const { limits, backlog } = await this.readPending(committedSeq, options);
     const moved = await this.movedFiles(committedSeq, limits);
     const { failed, uncopied } =
-      await this.failedFiles(options.examplesMax ?? EXAMPLES_DEFAULT, backlog?.files ?? []);
+      await this.failedFiles(options, backlog?.files ?? []);
     const changing = await this.changingFiles(committedSeq, limits);
     const all = new Map([...this.pending, ...changing, ...moved.files, ...uncopied]);
     const needsCopy = (file: Pending): boolean => file.isUnrecorded !== true;
@@ -572,7 +572,25 @@ export class StatusReader {
     return true;
   }
 
-  private async failedFiles(examplesMax: number, sampled: readonly Pending[]):
+  /** The failed files that are offline without a record, wherever they are in the list. */
+  private async failedWithoutRecord(): Promise<bigint[]> {
+    const { ctx } = this;
+    const inos = [];
+    for await (const read of readRows(ctx, ctx.volume.search(FAILED), VIEW_PARTS)) {
+      try {
+        const view = inspectRow(ctx, read.row);
+        if (view?.record === null && view.stat.offlineBlocks > 0) inos.push(read.ino);
+      } catch (e) {
+        // A leased or unreadable file is among the failed ones already.
+        ignoreUnlessFatal(e);
+      }
+    }
+    return inos;
+  }
+
+  /** The exit status depends on the files without a record, so they are the first examples. */
+  private async failedFiles({ examplesMax = EXAMPLES_DEFAULT, probe }: StatusOptions,
+    sampled: readonly Pending[]):
   Promise<{ failed: ArchiveStatus['failed']; uncopied: Map<bigint, Pending> }> {
     const { volume } = this.ctx;
     const failed: ArchiveStatus['failed'] = { files: 0, examples: [] };
@@ -599,10 +617,14 @@ export class StatusReader {
     // No agent has come to these yet.
     const unrecorded = [...this.pending.values(), ...sampled]
       .flatMap((file) => (file.isUnrecorded ? file.at.ino : []));
+    const isCutShort = probe === true && failed.files > failed.examples.length;
     failed.files += unrecorded.length;
-    for (const file of await this.named(unrecorded, examplesMax - failed.examples.length)) {
-      failed.examples.push({ ...file, step: 'stage', reason: UNRECORDED });
-    }
+    const inos = [...isCutShort ? await this.failedWithoutRecord() : [], ...unrecorded];
+    const first = (await this.named(inos, examplesMax))
+      .map((file) => ({ ...file, step: 'stage', reason: UNRECORDED }));
+    const listed = new Set(inos);
+    const others = failed.examples.filter(({ ino }) => !listed.has(ino));
+    failed.examples = [...first, ...others].slice(0, examplesMax);
     return { failed, uncopied };
   }
 }

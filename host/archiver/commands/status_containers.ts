@@ -2,9 +2,11 @@
  * Finds the containers that lack a copy or a ledger, for `status`.
  *
  * While a new target is filled, every container has a repair mark. The ledgers are therefore read
- * with batch calls, and a caller can limit their number.
+ * with batch calls, and a caller can limit how many containers it gets to examine.
  *
- * Invariant: marked containers beyond that limit are counted, so a partial result says so.
+ * Invariants
+ *   - marked containers beyond that limit are counted, so a partial result says so
+ *   - the limit hides no container without a whole copy, because its files can have no data
  */
 import { U64Set } from '../../util/u64_set.js';
 import type { Ledger } from '../state/ledger.js';
@@ -45,19 +47,15 @@ export class DegradedContainers {
       const ledger = await readLedger(volume, id);
       if (ledger !== null) yield this.describe(ledger);
     }
-    const marked = readRows(ctx, this.markedInodes(), { ...LEDGER_PARTS, paths: true });
+    let count = 0;
+    const marked = readRows(ctx, volume.search(REPAIR), { ...LEDGER_PARTS, paths: true });
     for await (const { row } of marked) {
       const id = containerOfPath(row?.paths[0]?.toString() ?? '');
       if (row === null || id === null || withoutData.has(id)) continue;
-      yield this.describe(decodeLedger(id, ledgerXattrsIn(row)));
-    }
-  }
 
-  private async *markedInodes(): AsyncGenerator<bigint, void, undefined> {
-    let count = 0;
-    for await (const ino of this.ctx.volume.search(REPAIR)) {
-      if (++count > this.markedMax) this.uninspected++;
-      else yield ino;
+      const degraded = this.describe(decodeLedger(id, ledgerXattrsIn(row)));
+      if (++count > this.markedMax && degraded.hasWholeCopy) this.uninspected++;
+      else yield degraded;
     }
   }
 
