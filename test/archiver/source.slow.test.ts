@@ -16,6 +16,7 @@ import { InoSet } from '../../host/archiver/catalogue/ino_set.js';
 import { Directory } from '../../host/archiver/restore/directory.js';
 import { BUSY, CONFLICT } from '../../host/archiver/state/record.js';
 import { Context } from '../../host/archiver/store/context.js';
+import { verifyCopies } from '../../host/archiver/store/verify.js';
 import { ROOT_INO } from '../../host/archiver/volume/volume.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { tempDir } from '../lib/shared.js';
@@ -687,4 +688,18 @@ void t.test('only the names beyond a bounded listing are looked up', async (t) =
   t.strictSame(await site.compare(Object.assign(padded(), { lookUp })), expected);
   t.strictSame(names.sort(), ['c', 'z']);
   t.strictSame(await site.compare(padded()), expected, 'a mount without that call');
+});
+
+void t.test('a copy on a moved target counts only once it has been read there', async (t) => {
+  for (const policy of [ONE, TWO]) {
+    const site = await Site.archived(t, policy + ON_DEMAND);
+    const { s } = site;
+    await s.clock.advance(1000);
+    await s.setPolicy(policy.replace('/n', '/moved') + ON_DEMAND);
+    t.match(await site.compare(),
+      [/^unarchived a: .*'scoutfs archive verify near'/, /^unarchived b: /]);
+
+    await s.with((ctx) => verifyCopies(ctx, ctx.targets.all, [], () => undefined));
+    t.strictSame(await site.compare(), []);
+  }
 });

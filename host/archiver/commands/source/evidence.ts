@@ -5,6 +5,7 @@
  * Invariants
  *   - a file is read again after the catalogue was listed, and its present record is checked.
  *     Hashing can take hours, in which a merge can move the data or a user can change it.
+ *   - a copy on a moved target counts only if it has been read there
  *   - an entry without data is covered only by `writeCatalogue`, which must end a comparison
  */
 import { asScoutfsError } from '../../../observe/errors.js';
@@ -13,11 +14,14 @@ import { catalogueNow } from '../../copy/catalogue_now.js';
 import type { Claim } from '../../reclaim/release_evidence.js';
 import { Evidence } from '../../reclaim/release_evidence.js';
 import { BUSY_TEXT } from '../../state/busy.js';
+import { countsForPolicy } from '../../state/ledger.js';
 import { BUSY, CONFLICT, hasSameBytes } from '../../state/record.js';
 import { ignoreUnlessFatal, isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import type { FileView, Ledgers } from '../../store/inspect.js';
-import { VIEW_PARTS, inspectRow, protectionIn } from '../../store/inspect.js';
+import { VIEW_PARTS, holds, inspectRow, protectionIn } from '../../store/inspect.js';
+import type { Moves } from '../../store/moved_targets.js';
+import { isUnreadSinceMove, readMoves } from '../../store/moved_targets.js';
 import type { Read } from '../../volume/row_pages.js';
 import { byIno, rowPages } from '../../volume/row_pages.js';
 import type { Result, SourceEntry } from './outcome.js';
@@ -79,9 +83,22 @@ export async function writeCatalogue(ctx: Context, attempt = 1): Promise<string 
   }
 }
 
+/** A half-copied target can have objects with the right names and sizes. */
+function whyUnread({ placement, record }: FileView, ledgers: Ledgers, moves: Moves): string | null {
+  for (const segment of record?.segments ?? []) {
+    const unread = ledgers(segment.container)?.copies.find((copy) =>
+      isUnreadSinceMove(moves, copy) && placement.copies.includes(copy.target) &&
+      countsForPolicy(copy) && holds(copy, segment));
+    if (unread === undefined) continue;
+    return `its copy on ${unread.target} has not been read since that target moved; run `
+      + `'scoutfs archive verify ${unread.target}'`;
+  }
+  return null;
+}
+
 /** @returns what the targets must show, unless the volume's own state is an objection */
-function claimOf(ctx: Context, { file }: SourceEntry, view: FileView | null, ledgers: Ledgers):
-Claim | Result {
+function claimOf(ctx: Context, { file }: SourceEntry, view: FileView | null, ledgers: Ledgers,
+  moves: Moves): Claim | Result {
   if (view === null) return MISSING;
   if (view.stat.size !== file?.size) return CHANGED_IN_VOLUME;
   // The catalogue's cursor may have passed it without a line.
@@ -91,7 +108,8 @@ Claim | Result {
   if (file.record === null) return { view, segments: [], seq };
   if (record === null || !hasSameBytes(record, file.record)) return CHANGED_IN_VOLUME;
 
-  const why = whyUnarchived(view) ?? protectionIn(ctx, view, ledgers).unusable;
+  const why = whyUnarchived(view) ?? protectionIn(ctx, view, ledgers).unusable ??
+    whyUnread(view, ledgers, moves);
   return why === null ? { view, segments: record.segments, seq } : unarchived(why);
 }
 
@@ -107,10 +125,11 @@ async function checkPage(ctx: Context, evidence: Evidence, page: readonly Read<S
   }
 
   const ledgers = await evidence.ledgers.load(views.values());
+  const moves = await readMoves(ctx);
   const claims = new Map<SourceEntry, Claim>();
   for (const [entry, view] of views) {
     try {
-      const claim = claimOf(ctx, entry, view, ledgers);
+      const claim = claimOf(ctx, entry, view, ledgers, moves);
       if ('outcome' in claim) report(entry, claim);
       else claims.set(entry, claim);
     } catch (e) {
