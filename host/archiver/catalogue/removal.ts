@@ -25,7 +25,7 @@ import type { History } from './history.js';
 import { entryOf } from './history.js';
 
 /** A removal has ended if a part this much later shows no further deletion. */
-const PAUSE_MS = 60 * MINUTE_MS;
+export const PAUSE_MS = 60 * MINUTE_MS;
 /** Without such a part, as with a daily `run --once`. */
 const UNOBSERVED_PAUSE_MS = DAY_MS + PAUSE_MS;
 /** If most of the tree is gone, as when an interrupted `rm -r` is repeated after a weekend. */

@@ -20,3 +20,9 @@ export function itemAt(item: StoredItem,
 /** A key of `Rows` that sorts in the order of a walk. */
 export const encodeNames = (names: readonly Buffer[]): string =>
   names.map((name) => `/${name.toString('hex')}`).join('');
+
+/** The order in which a `History` finds paths fastest. */
+export function inLookupOrder<Path extends readonly Buffer[]>(paths: readonly Path[]): Path[] {
+  return paths.map((path) => ({ path, key: encodeNames(path) }))
+    .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
+}

@@ -9,13 +9,17 @@
  * Invariant: an entry is not omitted if the catalogue has had its path since. It was then deleted
  * after the restore.
  */
+import { nowMs } from '../../observe/archive/stored.js';
 import { joinSorted } from '../../util/join.js';
 import type { History, LastState } from '../catalogue/history.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
 import { recordsOf } from '../catalogue/records.js';
-import type { Entry, Namespace } from '../catalogue/snapshot.js';
+import { RemovedTree } from '../catalogue/removal.js';
+import type { Entry, Namespace, SnapshotView } from '../catalogue/snapshot.js';
 import { MINUTE_MS } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
+import type { Recovery } from './recovery.js';
 import { TEMPORARY_PREFIX, looksUnfinished } from './tree.js';
 
 const CLOCK_SKEW_MS = 5 * MINUTE_MS;
@@ -28,6 +32,11 @@ export interface TreeState extends LastState {
   tree: Namespace;
 }
 
+/** Its `tree` has only what the user may see of `removal`. */
+export interface RemovedState extends TreeState {
+  removal: RemovedTree;
+}
+
 type MayList = (state: LastState) => Promise<boolean>;
 
 export const inodeOf = ({ entries }: LastState): InodeLine => (entries.at(-1) as Entry).inode;
@@ -37,6 +46,22 @@ const isDirectory = ({ inode }: Entry): boolean => typeOf(inode) === 'directory'
 const isBackdated = ({ mtime, crtime }: InodeLine): boolean => mtime < crtime;
 const childOf = (state: TreeState, entry: Entry): TreeState =>
   ({ ...state, entries: [...state.entries, entry] });
+
+/**
+ * A deleted directory as it was before its removal.
+ * @param snapshot of its last part
+ * @param onRestricted gets a warning if entries are hidden from the user
+ */
+export async function removedState({ access, effects: { clock } }: Recovery, history: History,
+  snapshot: SnapshotView, { part, root, entries }: LastState,
+  onRestricted: (warning: string) => void): Promise<RemovedState> {
+  const inodes = entries.map(({ inode }) => inode);
+  const tree = await RemovedTree.of(history, snapshot, inodes.map(({ ino }) => ino), nowMs(clock));
+  const top = await tree.top(inodes.at(-2)?.ino ?? ROOT_INO, entries.at(-1) as Entry);
+  const visible = access?.restrict(tree, snapshot, [snapshot.root ?? [], inodes].flat(),
+    onRestricted);
+  return { part, root, entries: entries.with(-1, top), tree: visible ?? tree, removal: tree };
+}
 
 /** The entries of `own`, each with the inode at its path in `other`, except common directories. */
 async function* compare(own: TreeState, other: TreeState, mayList: MayList):

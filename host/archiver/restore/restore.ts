@@ -17,6 +17,7 @@ import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ledgerIn } from '../catalogue/ledger_lines.js';
 import { isSafeName } from '../catalogue/line.js';
+import type { ListedPart } from '../catalogue/part_store.js';
 import { atText } from '../catalogue/part_text.js';
 import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
@@ -28,11 +29,13 @@ import { realFileSystem, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { moveRestored, restoreInPlace } from './in_place.js';
+import { encodeNames } from './item_text.js';
 import { RestoredPairs } from './journal_pairs.js';
 import { purgesAfter } from './later_purges.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
+import { OmittedFiles } from './omitted_files.js';
 import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
 import { Problem, Report, cannot, placeOf } from './report.js';
@@ -218,6 +221,9 @@ function withoutFailures(o: RestoreOptions, sources: readonly Source[], selectio
   });
 }
 
+const wantsNewest = ({ atMs }: Recovery, { losses }: RestoreOptions): boolean =>
+  atMs === undefined && losses === undefined;
+
 /** @param merged gets the steps, if there are several batches */
 async function selectAll(recovery: Recovery, o: RestoreOptions, selection: Selection,
   merged: MergedSteps | null, report: Report):
@@ -232,9 +238,10 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
     const wanted = await selection.withoutAmbiguous(batch.filter(isRestorable));
     await selection.select(wanted.map(({ names }) => names),
       (path, ino) => isDeleted(recovery, o, path, ino));
-    if (recovery.atMs === undefined && o.losses === undefined) {
-      await selection.completePartialRestores();
-      await selection.findFullerDirectories();
+    let fullerParts = new Map<Path, ListedPart>();
+    if (wantsNewest(recovery, o)) {
+      await recovery.withoutThaws(() => selection.completePartialRestores());
+      fullerParts = await new OmittedFiles(recovery, selection).inEarlierDirectories();
     }
     const sources = withoutFailures(o, batch, selection, report);
     if (sources.length > 0) common = commonAncestor(sources, common);
@@ -243,8 +250,10 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
       if (omission !== undefined) {
         report.problem(placeOf([encodePath(shown)]), omission.kind, omission.message);
       }
-      const fuller = selection.fullerDirectories.get(names);
+      const fuller = fullerParts.get(names);
       if (fuller !== undefined) {
+        // It needs no second exception.
+        selection.existing.delete(names);
         report.exception(placeOf([encodePath(shown)]), 'omitted', 'a directory that was deleted '
           + `at this path has files that this one lacks; use --at ${atText(fuller)} for those`);
       }
@@ -260,6 +269,25 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
   }
   await merged?.merge();
   return { removed, common: common ?? [] };
+}
+
+/** Runs after the files are restored, because it depends on whether there were any. */
+async function reportEmptied(recovery: Recovery, o: RestoreOptions, selection: Selection,
+  isInPlace: boolean, report: Report): Promise<void> {
+  const { files, other, hard_links: hardLinks, corrected } = report.counts;
+  const omitted = new OmittedFiles(recovery, selection);
+  const parts = await omitted.inEmptiedDirectories(selection.existing, {
+    hasReturnedFiles: files + other + hardLinks + corrected + report.problemCount > 0,
+    isBack: async (path, ino) => isInPlace && !await isDeleted(recovery, o, path, ino),
+  });
+
+  const byPath = new Map([...parts].map(([path, part]) => [encodeNames(path), part]));
+  for await (const { shown, names } of byPath.size === 0 ? [] : o.sources) {
+    const part = byPath.get(encodeNames(names));
+    if (part === undefined) continue;
+    report.exception(placeOf([encodePath(shown)]), 'omitted', 'the files that were deleted from '
+      + `this directory are not restored; repeat the command with --at ${atText(part)} for those`);
+  }
 }
 
 /** Runs after the files are restored, because a new entry changes the times of its directory. */
@@ -346,6 +374,9 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.
     awaitsThaw: o.to === undefined && removed.length > 0,
   });
+  if (wantsNewest(recovery, o) && merged === null) {
+    await reportEmptied(recovery, o, selection, isInPlace, report);
+  }
   if (listed === undefined) recovery.doubts.dismissUnrelatedLines();
   // `recover` collects the losses, and its next step moves such journals to the quarantine.
   if (recovery.effects.loss === undefined) await pairs.report(top, report);

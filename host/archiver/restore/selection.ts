@@ -4,8 +4,7 @@
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
  * history, all in one pass. Only a deleted directory needs all of it: the last state with it,
  * and the names that its removal had taken by then (`catalogue/removal.ts`). A directory that a
- * user has restored in part also gets the omitted entries (`partial_restore.ts`). For any other
- * directory that lacks files of a deleted one at its path, that one's time is reported.
+ * user has restored in part also gets the omitted entries (`partial_restore.ts`).
  *
  * Invariants
  *   - each name occurs once, however the paths overlap
@@ -14,7 +13,6 @@
  *     So a deleted hard link is linked to a name there that still exists.
  */
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
-import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Chain } from '../catalogue/chain.js';
@@ -24,17 +22,16 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
-import { RemovedTree } from '../catalogue/removal.js';
+import type { RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
 import { nullIfCode } from '../expected_errors.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
-import { encodeNames } from './item_text.js';
+import { encodeNames, inLookupOrder } from './item_text.js';
 import { NamedLinks } from './named_links.js';
-import type { TreeState } from './partial_restore.js';
+import type { RemovedState, TreeState } from './partial_restore.js';
 import {
-  deletedBefore, hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries,
-  predatesHistory, restoringUid,
+  hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, removedState, restoringUid,
 } from './partial_restore.js';
 import type { Recovery } from './recovery.js';
 import { atText, catalogueText } from '../catalogue/part_text.js';
@@ -101,23 +98,12 @@ const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
 const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.at(-1)?.inode;
 const atOption = (part: ListedPart): string => `--at ${atText(part)}`;
 
-/** The order in which a `History` finds paths fastest. */
-function inLookupOrder(paths: readonly Path[]): Path[] {
-  return paths.map((path) => ({ path, key: encodeNames(path) }))
-    .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
-}
-
 /** For `.catch`: null if the parts of a snapshot have expired or are missing. */
 const nullIfGap = nullIfCode('CATALOGUE_GAP');
 
 interface FoundState extends LastState {
   /** A later directory at the path, which was skipped as an unfinished restore. */
   unfinished?: LastState;
-}
-
-/** Its `tree` has only what the user may see of `removal`. */
-interface RemovedState extends TreeState {
-  removal: RemovedTree;
 }
 
 /** Whether the volume lacks a directory that the newest part still has. */
@@ -136,8 +122,6 @@ export class Selection implements AsyncDisposable {
   readonly failures = new Map<Path, Problem>();
   /** The directories that are restored without some contents, which need `--at`. */
   readonly omissions = new Map<Path, Problem>();
-  /** For a directory that lacks files of a deleted one at its path: the part that has them. */
-  readonly fullerDirectories = new Map<Path, ListedPart>();
   /** The catalogue that the result names: the newest one that a path was found in. */
   chain: Chain;
   /** The deleted directories among the paths. */
@@ -148,10 +132,15 @@ export class Selection implements AsyncDisposable {
   hasTrees = false;
   /** Of all batches. */
   readonly links: NamedLinks;
+  /** The named directories that are restored from the newest snapshot. */
+  readonly existing = new Map<Path, InodeLine>();
+  /** Null unless a path has needed all of it. */
+  history: History | null = null;
   /** Those that were loaded for deleted directories. */
   private readonly snapshots: Snapshot[] = [];
   private readonly views = new Map<ListedPart, SnapshotView>();
-  private history: History | null = null;
+  /** It lacks cold parts, so it serves only the searches that do not thaw them. */
+  private warmHistory: History | null = null;
   /** The one that was searched last. It may be closed, but still knows its parts. */
   private searched: History | null = null;
   private isBatched = false;
@@ -167,7 +156,7 @@ export class Selection implements AsyncDisposable {
   /** The same for the earlier batches. They are sorted, so no other file can be above a path. */
   private earlierFile = '';
 
-  constructor(private readonly recovery: Recovery, private readonly newest: Snapshot,
+  constructor(private readonly recovery: Recovery, readonly newest: Snapshot,
     private readonly overwrites = false,
     private readonly onSelected?: (path: Path, state: LastState) => Promise<void>) {
     this.chain = newest.chain;
@@ -181,7 +170,7 @@ export class Selection implements AsyncDisposable {
     this.earlierFile = this.lastFile;
     for (const map of [this.failures, this.removed, this.directories]) map.clear();
     this.omissions.clear();
-    this.fullerDirectories.clear();
+    this.existing.clear();
     this.trees.clear();
   }
 
@@ -247,21 +236,18 @@ export class Selection implements AsyncDisposable {
     }
   }
 
-  /** Fills `fullerDirectories`. Call it last, because the selected entries are not lacking. */
-  async findFullerDirectories(): Promise<void> {
-    const oldestMs = this.recovery.store.parts[0]?.timeMs ?? 0;
-    const paths = [...this.trees]
-      .filter(([path]) => !this.failures.has(path) && !this.omissions.has(path))
-      .filter(([, state]) => !predatesHistory(state, oldestMs)).map(([path]) => path);
-    if (paths.length === 0) return;
+  /** The named directories without a problem, except the root. */
+  namedTrees(): [Path, TreeState][] {
+    return [...this.trees]
+      .filter(([path]) => !this.failures.has(path) && !this.omissions.has(path));
+  }
 
-    await using narrow = await this.narrowHistory(paths);
-    for (const path of inLookupOrder(paths)) {
-      const state = this.trees.get(path) as TreeState;
-      const earlier = await deletedBefore(narrow ?? await this.loadHistory(), state);
-      const part = await this.partWithOmitted(state, earlier);
-      if (part !== null) this.fullerDirectories.set(path, part);
-    }
+  isNamed(path: Path): boolean {
+    return this.nodeAt(path)?.isNamed === true;
+  }
+
+  async isAllowed({ part, root, entries }: LastState): Promise<boolean> {
+    return await this.recovery.access?.mayRestore(root, entries, part.position) ?? true;
   }
 
   /**
@@ -314,6 +300,7 @@ export class Selection implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.history?.[Symbol.asyncDispose]();
+    await this.warmHistory?.[Symbol.asyncDispose]();
   }
 
   private nodeAt(path: Path): Node | undefined {
@@ -361,6 +348,8 @@ export class Selection implements AsyncDisposable {
     const { part, entries } = state;
     const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
     if (!isMissing) {
+      const inode = lastInode(state) ?? state.root;
+      if (hasEntries && inode !== null) this.existing.set(path, inode);
       if (hasEntries && path.length > 0) this.trees.set(path, { ...state, tree: newest });
       await this.add(path, entries, newest.chain.head, newest);
     } else if (hasEntries) {
@@ -520,10 +509,6 @@ export class Selection implements AsyncDisposable {
     yield { kind: 'leave', item };
   }
 
-  private async isAllowed({ part, root, entries }: LastState): Promise<boolean> {
-    return await this.recovery.access?.mayRestore(root, entries, part.position) ?? true;
-  }
-
   /** One entry for each name of the path. */
   private async entriesAlong(path: Path): Promise<Entry[] | null> {
     const entries: Entry[] = [];
@@ -540,8 +525,15 @@ export class Selection implements AsyncDisposable {
   }
 
   private async loadHistory(): Promise<History> {
-    const { history: lineage, search, effects: { scratch } } = this.recovery;
-    return this.history ??= await History.load(lineage, scratch, search);
+    const { history: lineage, search, store, effects: { scratch } } = this.recovery;
+    const known = this.history ?? (store.skipsColdParts ? this.warmHistory : null);
+    if (known !== null) return known;
+
+    const skippedBefore = store.skippedColdParts;
+    const history = await History.load(lineage, scratch, search);
+    if (store.skippedColdParts > skippedBefore) this.warmHistory = history;
+    else this.history = history;
+    return history;
   }
 
   private async snapshotAt(part: ListedPart): Promise<SnapshotView> {
@@ -619,38 +611,13 @@ export class Selection implements AsyncDisposable {
       + `uid ${uid} has left out, as of ${atOption(deleted.removal.before)}`);
   }
 
-  /** The last part before the removal of the first of `earlier` that has an unselected entry. */
-  private async partWithOmitted(selected: TreeState, earlier: readonly LastState[]):
-  Promise<ListedPart | null> {
-    for (const candidate of earlier) {
-      if (!await this.isAllowed(candidate)) continue;
-      const deleted = await this.removedState(candidate).catch(nullIfGap);
-      if (deleted === null) continue;
-
-      const omitted = omittedEntries(await this.loadHistory(), deleted, selected,
-        (state) => this.isAllowed(state));
-      for await (const state of omitted) {
-        if (this.nodeAt(namesAlong(state))?.isNamed !== true) return deleted.removal.before;
-      }
-    }
-    return null;
-  }
-
-  private async removedState({ part, root, entries }: LastState): Promise<RemovedState> {
-    const { clock } = this.recovery.effects;
-    const history = await this.loadHistory();
-    const snapshot = await this.snapshotAt(part);
-    const entry = entries.at(-1) as Entry;
-
-    const inos = entries.map(({ inode }) => inode.ino);
-    const tree = await RemovedTree.of(history, snapshot, inos, nowMs(clock));
-    const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
-    const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();
-    const visible = this.recovery.access?.restrict(tree, snapshot, lines, (warning) => {
-      this.recovery.doubts.add('partial');
-      this.recovery.warnAnyUser(warning);
+  private async removedState(state: LastState): Promise<RemovedState> {
+    const { recovery } = this;
+    const [history, snapshot] = [await this.loadHistory(), await this.snapshotAt(state.part)];
+    return await removedState(recovery, history, snapshot, state, (warning) => {
+      recovery.doubts.add('partial');
+      recovery.warnAnyUser(warning);
     });
-    return { part, root, entries: entries.with(-1, top), tree: visible ?? tree, removal: tree };
   }
 
   /** Call it for shorter paths first. An ancestor gets the newest entry that a path has for it. */

@@ -3,6 +3,7 @@
  * file from another time and a directory without the files of a deleted one give 4, and are named.
  */
 import t from 'tap';
+import { DAY_MS } from '../../../host/archiver/tuning.js';
 import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { PRIVATE_DIR, asBob } from '../users/crafted_access.js';
@@ -72,6 +73,7 @@ void t.test('a directory that a restore of one file has created again', async (t
   await archive(s);
   s.mount.unlink('case/2');
   await archive(s);
+  await s.clock.advance(10 * DAY_MS);
   t.equal((await restoreIn(s, 'case')).status, 0, 'a file that was deleted after its return');
 });
 
