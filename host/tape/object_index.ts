@@ -9,6 +9,7 @@
  *   waiting/NAME         the last read that failed because this cartridge was absent
  *   exported/NAME        `export` has moved it to a mail slot, or accepted that it has left
  *   absent               the cartridges that the last inventory lacked, without an export
+ *   checked              when a listing last compared the index with the cartridges
  *   forgotten/NAME       what the index knew of the last cartridge that it dropped under this name
  *
  * Invariants
@@ -26,13 +27,14 @@ import { removeFile, syncPath } from '../env/os/whole_file.js';
 import type { TapeConfig } from './config.js';
 import { Failure } from './errors.js';
 import {
-  ifPresent, ifPresentNow, makeDirectory, namesIn, saveFile, withLock,
+  ifPresent, ifPresentNow, makeDirectory, namesIn, publishJson, readJson, saveFile, withLock,
 } from './files.js';
 import type { Journal } from './format.js';
 import { isName } from './format.js';
 import { blocksOf, openCopy, sha256Of } from './spool.js';
 
 const FORMAT = 1;
+const INCOMPLETE = 'is incomplete';
 const INDEX_WAIT_MS = 60_000;
 /** Container ids begin with their time: 6 digits are a few hours. */
 const CONTAINER_BUCKET_CHARS = 'c/'.length + 6;
@@ -157,12 +159,18 @@ export class ObjectIndex {
     throw new Failure('config', `the index in ${this.dir} has a later format; upgrade scoutfs`);
   }
 
+  /** Whether the first `scan` or `label` has ended. */
+  wasCompleted(): boolean {
+    const state = this.find();
+    return state !== null && state.invalid !== INCOMPLETE;
+  }
+
   /** @throws down unless the index is usable */
   load(): State {
     const state = this.find();
     if (state === null) {
-      throw new Failure('down', `no index in ${this.dir}; ${RUN_SCAN}, or scoutfs tape label ` +
-        'CARTRIDGE for a new library');
+      throw new Failure('down', `no index in ${this.dir}; if another host uses this pool, share ` +
+        `its index; otherwise ${RUN_SCAN}, or scoutfs tape label CARTRIDGE for a new library`);
     }
     if (state.invalid === null) return state;
     throw new Failure('down', `the index in ${this.dir} ${state.invalid}; ${RUN_SCAN}`);
@@ -178,7 +186,7 @@ export class ObjectIndex {
 
   /** An index that is invalid until the caller has filled it. */
   create(): State {
-    const state = { format: FORMAT, invalid: 'is incomplete', cartridges: [] };
+    const state = { format: FORMAT, invalid: INCOMPLETE, cartridges: [] };
     this.save(state);
     for (const tree of ['objects', 'deleted', 'cache']) makeDirectory(join(this.dir, tree));
     return state;
@@ -362,6 +370,14 @@ export class ObjectIndex {
   absent(): string[] {
     const text = ifPresent(() => fs.readFileSync(join(this.dir, 'absent'), 'utf8')) ?? '';
     return text.split('\n').filter(isName);
+  }
+
+  noteChecked(): void {
+    publishJson(join(this.dir, 'checked'), { sec: this.clock.now().sec });
+  }
+
+  checkedSec(): number {
+    return { sec: 0, ...readJson(join(this.dir, 'checked')) }.sec;
   }
 
   /** The caller holds the whole pool. */

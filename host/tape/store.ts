@@ -2,18 +2,20 @@
  * The verbs of the command-target protocol (docs/reference/policy.md).
  *
  * Invariants
- *   - `list`, `locate`, `delete` and reads of cached objects never wait for the drive
+ *   - `locate`, `delete` and reads of cached objects never wait for the drive. `list` does so only
+ *     for the key of an unknown container.
  *   - a container without a range is always read from the tape, and so is any object by `verify`
  *   - a range fails with `missing` only after a read from the tape has failed for this request
  */
 import * as fs from 'node:fs';
 import type { Range } from '../archiver.js';
+import { absentCartridges } from './absence.js';
 import { WRITE_ERRORS_MAX, writable } from './append.js';
 import { finishRemovals } from './cartridges.js';
 import { Client } from './client.js';
 import type { TapeContext } from './context.js';
 import { isSuspended, localDrives, mustUnloadWhenIdle, poolDrives } from './drives.js';
-import { Failure } from './errors.js';
+import { Failure, isFailure } from './errors.js';
 import { isLocked } from './files.js';
 import { isCached } from './format.js';
 import { withLibrary } from './library.js';
@@ -29,6 +31,9 @@ import { blocksOf, openCopy, sha256Of } from './spool.js';
 /** The input of a put ends a moment before the death of its caller can be detected. */
 const CALLER_EXIT_MS = 50;
 const NAMES_MAX = 5;
+const CONTAINER_KEY = /^c\/.*\.tar/;
+/** Each container of a lost cartridge would otherwise cost several loads. */
+const CHECK_VALID_SEC = 5 * 60;
 
 function checkLabel({ name, isRelabelled }: Cartridge): void {
   if (isRelabelled === true) throw new Failure('down', `cartridge ${name} ${relabelledText(name)}`);
@@ -85,8 +90,11 @@ function noteOutcome(ctx: TapeContext, cartridge: string, key: string, reply: Re
   else ctx.index.clearWaiting(cartridge);
 }
 
-/** Compares the index with the cartridges that would have received a later write. */
-async function checkCurrent(ctx: TapeContext, state: State, key: string): Promise<void> {
+/**
+ * Compares the index with the cartridges that would have received a later write.
+ * @param key that a reader waits for; null to skip absent cartridges
+ */
+async function checkCurrent(ctx: TapeContext, state: State, key: string | null): Promise<void> {
   const client = new Client(ctx);
   try {
     // Each drive may have started an empty one.
@@ -94,14 +102,28 @@ async function checkCurrent(ctx: TapeContext, state: State, key: string): Promis
     for (const { name, sequence, writeErrors } of writable(state)) {
       if (writeErrors >= WRITE_ERRORS_MAX) continue;
       const reply = await client.run({ kind: 'check', cartridge: name });
-      if (sequence > 0) noteOutcome(ctx, name, key, reply);
-      else if (reply?.error?.kind === 'absent' || reply?.error?.kind === 'refused') continue;
+      const failure = reply?.error?.kind;
+      if (sequence > 0 && key !== null) noteOutcome(ctx, name, key, reply);
+      else if (failure === 'absent' || (failure === 'refused' && sequence === 0)) continue;
       throwIfFailed(reply);
       if (sequence === 0 && --emptyLeft === 0) return;
     }
   } finally {
     client.close();
   }
+}
+
+/** Precedes a listing. The agent marks a copy as bad if the listing of its key is empty. */
+export async function checkIfUnknown(ctx: TapeContext, prefix: string): Promise<void> {
+  const { clock, index } = ctx;
+  if (!CONTAINER_KEY.test(prefix) || index.entry(prefix) !== null) return;
+  if (index.isDeleted(prefix)) return;
+  if (Math.abs(clock.now().sec - index.checkedSec()) < CHECK_VALID_SEC) return;
+
+  const state = index.load();
+  checkComplete(state, 'down');
+  await checkCurrent(ctx, state, null);
+  index.noteChecked();
 }
 
 async function lookUp(ctx: TapeContext, key: string): Promise<Entry> {
@@ -194,10 +216,20 @@ export async function verify(ctx: TapeContext, key: string): Promise<string | nu
   for (let source: OpenRange | null = null; source === null;) {
     const entry = await lookUp(ctx, key);
     const { name } = cartridgeOf(ctx.index.load(), entry);
+    // The inventory ends the export of a cartridge that has returned in a magazine.
+    if (ctx.index.exported().has(name)) await absentCartridges(ctx);
     if (ctx.index.exported().has(name)) return `cartridge ${name} is exported`;
 
     const client = new Client(ctx);
-    source = await recall(ctx, client, entry, null).finally(() => { client.close(); });
+    try {
+      source = await recall(ctx, client, entry, null);
+    } catch (e) {
+      // The archive manager replaces containers and catalogue parts itself.
+      if (!isFailure(e, 'missing') || /^[cn]\//.test(key)) throw e;
+      throw new Failure('missing', `${e.message}; ${RUN_SCAN} ${name} to write it again`);
+    } finally {
+      client.close();
+    }
     if (source !== null) fs.closeSync(source.fd);
   }
   return null;

@@ -9,8 +9,10 @@
  *   - a failure is dropped only if a repetition passes, or the newest catalogue explains it
  */
 import type { PlanEffects, Recovery, RecoveryEffects } from '../../archiver.js';
-import { FrozenCatalogue, expiryProblems, listDumps, verifyCatalogueReadOnly }
-  from '../../archiver.js';
+import {
+  FrozenCatalogue, expiryProblems, listDumps, verifyCachedObjects, verifyCatalogueReadOnly,
+  verifyTapeIndexes,
+} from '../../archiver.js';
 import { openKitTargets } from '../operations/host.js';
 import type { Site } from '../operations/site.js';
 import {
@@ -158,6 +160,7 @@ export async function runDrillChecks(run: DrillRun, perTarget: number | null): P
   run.print('Reading the archived data');
   const site = drillSite(run, fsid, null);
   await withContextAt(site, async (ctx) => {
+    const cacheErrors = await verifyCachedObjects(ctx, ctx.targets.all);
     await verifyTargets(site, ctx, perTarget, {
       partNumber: journal.head.number,
       isPast: run.atMs !== undefined,
@@ -166,7 +169,10 @@ export async function runDrillChecks(run: DrillRun, perTarget: number | null): P
 
     // Each target alone must be enough.
     const { errors } = await verifyCatalogueReadOnly(ctx);
-    for (const error of errors) run.report.add('failure', error);
+    const indexErrors = await verifyTapeIndexes(ctx);
+    for (const error of [...cacheErrors, ...errors, ...indexErrors]) {
+      run.report.add('failure', error);
+    }
 
     const problems = await Promise.all(ctx.targets.all.map((each) => expiryProblems(ctx, each)));
     for (const { message } of problems.flat()) run.report.add('failure', message);

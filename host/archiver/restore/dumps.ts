@@ -52,6 +52,8 @@ Promise<{ good: number; unreadable: { name: string; target: string; reason: stri
           progress.update('verifying', doneBytes += chunk.length, totalBytes, 'bytes');
         }
       });
+      const why = await copy.target.verifyMedium(copy.key);
+      if (why !== '') warn(`target ${copy.target.name}: ${copy.key} was not read: ${why}`);
     } catch (e) {
       if (!(e instanceof TargetError)) throw e;
       unreadable.push({ name: copy.name, target: copy.target.name, reason: e.message });

@@ -4,7 +4,8 @@
  */
 import type { Context, PooledTarget } from '../../archiver.js';
 import {
-  copiesOn, isFatal, missingDrives, unknownObjects, verifyCatalogue, verifyCopies, withDrives,
+  copiesOn, isFatal, missingDrives, unknownObjects, verifyCachedObjects, verifyCatalogue,
+  verifyCopies, withDrives,
 } from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
 import { bytesText, counted, printable } from '../../util/text.js';
@@ -27,7 +28,9 @@ interface Report {
 
 async function verify(ctx: Context, targets: readonly PooledTarget[], io: CommandIo):
 Promise<Report> {
-  const report: Report = { good: 0, bad: [], unreachable: 0, unknown: [], errors: [] };
+  // The marker is at the start of the first cartridge, so reading it first costs no load.
+  const errors = await verifyCachedObjects(ctx, targets);
+  const report: Report = { good: 0, bad: [], unreachable: 0, unknown: [], errors };
   let [doneBytes, totalBytes] = [0, 0];
   if (process.stderr.isTTY) {
     for await (const { copy } of copiesOn(ctx, targets, [])) totalBytes += copy.size;

@@ -6,8 +6,9 @@
  */
 import * as fs from 'node:fs';
 import { hostname } from 'node:os';
-import { resolve as resolvePath } from 'node:path';
+import { parse as parsePath, resolve as resolvePath } from 'node:path';
 import { isKey, quote } from '../../archiver.js';
+import type { Clock } from '../../env/clock.js';
 import { startDetachedSelf } from '../../env/os/detached_self.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';
 import { openStDrive, stSerialOf } from '../../env/os/st_drive.js';
@@ -22,7 +23,8 @@ import { Locks, ifPresent } from '../../tape/files.js';
 import { ObjectIndex } from '../../tape/object_index.js';
 import { runOwner } from '../../tape/owner.js';
 import { health } from '../../tape/status.js';
-import { features, get, list, locate, locator, put, remove, verify } from '../../tape/store.js';
+import { checkIfUnknown, features, get, list, locate, locator, put, remove, verify }
+  from '../../tape/store.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
@@ -30,6 +32,7 @@ import { DEFAULT_TAPE_TARGET } from '../suggestion_context.js';
 import type { PoolCall } from './tape_pool.js';
 import { runExport, runForget, runImport, runLabel, runReclaim, runScan, runStatus }
   from './tape_pool.js';
+import { checkNewIndex, otherHostsOf } from './tape_sharing.js';
 
 const LIST_CHARS_MAX = 64 * 1024;
 const OPTIONS: readonly OptionSpec[] = [
@@ -50,6 +53,8 @@ export interface TapeHost {
   /** Runs `scoutfs tape ARGS` as a daemon; see `TapeContext.startOwner`. */
   startDaemon?: (args: readonly string[], logPath: string) => Promise<string | null>;
   keepAlive?: () => void;
+  /** The other hosts whose agents use a target. */
+  otherHostsOf?: (target: string, clock: Clock) => Promise<string[]>;
   /** For simulated hosts and processes. */
   hostname?: string;
   locks?: Locks;
@@ -81,7 +86,7 @@ function keepAlive(): void {
 
 export function processHost(devices: TapeDevices): TapeHost {
   return {
-    devices, watchCaller, keepAlive,
+    devices, watchCaller, keepAlive, otherHostsOf,
     startDaemon: (args, logPath) =>
       startDetachedSelf(process.argv[2] === 'tape' ? ['tape', ...args] : args, logPath),
     input: () => process.stdin,
@@ -131,6 +136,7 @@ async function runList({ ctx, args, host }: Call): Promise<void> {
   if (!isKey(prefix) && !isKey(`${prefix}x`)) {
     throw new UsageError(`invalid prefix ${quote(prefix)}`);
   }
+  await checkIfUnknown(ctx, prefix);
   let text = '';
   try {
     for (const { key, size } of list(ctx, prefix)) {
@@ -184,13 +190,25 @@ async function runServe({ ctx, args, configFile }: Call): Promise<void> {
   await runOwner(ctx, drive, true, () => changedMs() !== startMs);
 }
 
+/** For the verbs that create a missing index. */
+function withIndexCheck(run: (call: Call) => Promise<unknown>): Verb['run'] {
+  return async (call) => {
+    const { ctx, host, configFile } = call;
+    if (host.otherHostsOf !== undefined && !ctx.index.wasCompleted()) {
+      const target = parsePath(configFile).name;
+      await checkNewIndex(call, target, await host.otherHostsOf(target, ctx.clock));
+    }
+    return run(call);
+  };
+}
+
 const VERBS: readonly Verb[] = [
-  { name: 'label', args: ['CARTRIDGE...'], json: true, run: runLabel,
+  { name: 'label', args: ['CARTRIDGE...'], json: true, run: withIndexCheck(runLabel),
     description: 'Label blank cartridges, named by barcode, so that they receive data',
     options: [{ long: 'force', description: 'Erase a cartridge that is not blank' }] },
   { name: 'status', args: [], json: true, run: runStatus,
     description: 'Show the cartridges, the drives and the queue, and what readers wait for' },
-  { name: 'scan', args: ['[CARTRIDGE...]'], json: true, run: runScan,
+  { name: 'scan', args: ['[CARTRIDGE...]'], json: true, run: withIndexCheck(runScan),
     description: 'Rebuild or update the index from the cartridges; exit 1 if one was not read' },
   { name: 'forget', args: ['CARTRIDGE'], json: true, run: runForget,
     description: 'Remove a lost or retired cartridge from the index',

@@ -2,6 +2,7 @@
  * The archive manager with `scoutfs tape` on a fake library: encrypted copies on several
  * cartridges, the order of a recall, an absent cartridge, and a rebuild from the tapes alone.
  */
+import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
@@ -102,10 +103,43 @@ t.test('evidence from tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
   const rig = await SafetyRig.mounted(t);
   const tape = await TapeRig.labelled(rig.path('tape'));
   await bundleProgram(tape);
-  rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true}` });
+  rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true, dumps: {keep: 2}}` });
   rig.mustArchive('init', rig.policy);
+  await cacheMarker(tape);
   fs.writeFileSync(rig.file('file'), contentsOf('file'));
   rig.mustArchive('copy', rig.file('file'));
+  rig.mustArchive('kit', rig.path('kit'));
+  const drill = (): object =>
+    rig.scoutfs('recover', '--drill', '--images', rig.dir, rig.path('kit'));
+
+  await t.test('a drill does not pass with a stale index', async (t) => {
+    fs.cpSync(tape.indexDir, rig.path('backup'), { recursive: true });
+    fs.writeFileSync(rig.file('later'), contentsOf('later'));
+    rig.mustArchive('copy', rig.file('later'));
+    tape.deleteIndex();
+    fs.renameSync(rig.path('backup'), tape.indexDir);
+
+    t.match(drill(), { status: 1, err: /is older than cartridge A00001/ });
+    t.equal((await tape.run(['scan'])).status, 0);
+  });
+
+  await t.test('a second host creates no index beside a running agent', async (t) => {
+    const config = rig.path('other', 'tape.yaml');
+    fs.mkdirSync(rig.path('other'));
+    fs.writeFileSync(config,
+      fs.readFileSync(tape.configPath, 'utf8').replace(tape.indexDir, rig.path('other', 'index')));
+    const scanOnOther = (): object => spawnSync('unshare', ['--uts', 'sh', '-c',
+      'echo other >/proc/sys/kernel/hostname; exec "$@"', 'sh', tape.program, 'scan', '-c', config],
+    { env: rig.env, encoding: 'utf8' });
+
+    const agent = rig.start('run');
+    const exited = once(agent, 'exit');
+    await until(() => (rig.archive('status').json['agents'] as object[]).length > 0, 'an agent');
+    t.match(scanOnOther(), { status: 75, stderr: /uses target tape with an index/ });
+    agent.kill();
+    await exited;
+    t.match(scanOnOther(), { status: 0 }, 'as after a disaster');
+  });
 
   await t.test('a file is not released to a missing cartridge', async (t) => {
     tape.remove('A00001');
@@ -122,9 +156,6 @@ t.test('evidence from tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     t.ok(keys.length > 0);
     for (const key of keys) corruptOnTape(tape, (await tape.run(['get', key])).stdout);
 
-    rig.mustArchive('kit', rig.path('kit'));
-    const drill = (): object =>
-      rig.scoutfs('recover', '--drill', '--images', rig.dir, rig.path('kit'));
     t.match(drill(), { status: 1, err: /n\/0/ });
     t.match(rig.archive('verify'), { status: 1 });
     t.equal(rig.archive('verify').status, 0, 'the first run has replaced it');

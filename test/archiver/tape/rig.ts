@@ -57,6 +57,8 @@ export class TapeRig {
   readonly indexDir: string;
   readonly libraryDir: string;
   readonly names: string[];
+  /** The other hosts whose agents use the pool, as `run` sees them. */
+  otherHosts: string[] = [];
   private readonly processes: FakeProcess[] = [];
 
   /** A library of blank cartridges in `dir`, which is created. */
@@ -102,7 +104,8 @@ export class TapeRig {
     const out = (chunk: Uint8Array | string): void => { chunks.push(Buffer.from(chunk)); };
     const env = { ...realEnv, clock: as?.clock ?? realEnv.clock };
     const command = tapeCommandOn({ devices: as?.devices ?? fakeDevices, input: () => Readable.from([input]),
-      output: (chunk) => Promise.resolve(chunk).then(out), watchCaller: () => () => false });
+      output: (chunk) => Promise.resolve(chunk).then(out), watchCaller: () => () => false,
+      otherHostsOf: () => Promise.resolve(this.otherHosts) });
     const status = await main(['tape', '--config', this.configPath, ...args], [command], env,
       { out, err: (text) => { stderr += text; } });
     return { status, stdout: Buffer.concat(chunks), stderr };
