@@ -104,10 +104,10 @@ t.test('a new after above keep is refused', async (t) => {
     ['after: 30d', null, true],
     ['after: 31d', null, false],
     ['after: 9y\nkeep: forever', null, true],
-    ['keep: 1m', null, false],
+    ['keep: 60s', null, false],
     [slow('31d'), null, false],
     [slow('31d', ''), null, true],
-    ['rules: [{copies: []}]\nkeep: 1m', null, true],
+    ['rules: [{copies: []}]\nkeep: 60s', null, true],
     [slow('31d'), '', false],
     [slow('31d'), `${slow('31d')}keep: forever`, false],
     [`${slow('40d')}recall: range`, slow('40d'), true],
@@ -119,5 +119,17 @@ t.test('a new after above keep is refused', async (t) => {
     t.match(await verdictOn(policy(wanted), stored === null ? undefined : policy(stored)),
       isAccepted ? /^accepted$/ : /^after \(\w+\) is longer than keep \(\w+\)/,
       JSON.stringify([wanted, stored]));
+  }
+});
+
+t.test('a new keep in minutes that reads as months is refused', async (t) => {
+  for (const keep of ['6m', '"12 m"', '1y6m']) {
+    const file = policyWith('x', `keep: ${keep}`);
+    t.match(await verdictOn(file), /^keep: .* m is minutes.*month/, keep);
+    t.match(await verdictOn(file, policyWith('x')), /m is minutes/, 'in a change');
+    t.equal(await verdictOn(policyWith('y', `keep: ${keep}`), file), 'accepted', 'it is stored');
+  }
+  for (const keep of ['360s', '6min', '6months', '1h30m', 'forever']) {
+    t.equal(await verdictOn(policyWith('x', `keep: ${keep}`)), 'accepted', keep);
   }
 });

@@ -9,9 +9,23 @@ import { errnoError } from '../../observe/errors.js';
 import type { Volume } from '../volume/volume.js';
 import { durationText } from './changes.js';
 import { afterValuesMs } from './delays.js';
+import { writtenKeep } from './parser.js';
 import type { MountPoint } from './pattern_check.js';
 import { patternFindings } from './pattern_check.js';
 import type { Policy } from './policy.js';
+import { quote } from './yaml.js';
+
+/** Such as `6m` or `1y6m`. After hours, `m` can only mean minutes. */
+const MAY_MEAN_MONTHS = /^[^hH]*\d ?m$/;
+
+function checkKeepUnit({ keepMs }: Policy, text: string, stored: Policy | null): void {
+  if (keepMs === null || keepMs === stored?.keepMs) return;
+  const written = writtenKeep(text) ?? '';
+  if (!MAY_MEAN_MONTHS.test(written)) return;
+
+  throw errnoError('EINVAL', `keep: in ${quote(written)}, m is minutes, so deleted files could `
+    + `expire too soon: write '${written}onths', or '${written}in' for minutes`);
+}
 
 function aftersAboveKeep(policy: Policy): number[] {
   if (policy.rules.every(({ copies }) => copies.length === 0)) return [];
@@ -39,6 +53,7 @@ function checkDelays(policy: Policy, stored: Policy | null): void {
  */
 export async function refuseNewMistakes({ policy, text }: { policy: Policy; text: string },
   stored: Policy | null, volume: Volume | null, mounts: readonly MountPoint[]): Promise<void> {
+  checkKeepUnit(policy, text, stored);
   checkDelays(policy, stored);
 
   const accepted = new Set(stored?.rules.flatMap(({ match = [] }) => match));

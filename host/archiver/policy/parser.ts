@@ -198,3 +198,9 @@ export function writtenPatterns(text: string):
     field(value, 'match').map((item) =>
       ({ rule, written: item.text(), pattern: parsePattern(item) })));
 }
+
+/** The `keep` of a valid policy as it was written. */
+export function writtenKeep(text: string): string | undefined {
+  const entries = readYaml(Buffer.from(text), 'policy').entries();
+  return entries.find(([, value]) => value.key === 'keep')?.[1].text();
+}
