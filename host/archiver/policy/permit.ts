@@ -31,6 +31,8 @@ const VERDICTS = {
   neededPart: { policy: 'refuse', forget: 'ignore', adopt: 'ignore' },
   /** A version within `keep`. */
   version: { policy: '--confirm', forget: '--confirm', adopt: '--allow-gaps' },
+  /** A released file or a version, whose remaining copies may have decayed unnoticed. */
+  unreadCopy: { policy: '--confirm', forget: '--confirm', adopt: 'ignore' },
   /** Any catalogue part within `keep`. */
   retainedPart: { policy: '--confirm', forget: 'ignore', adopt: '--allow-gaps' },
   /** An object that a target's new location lacks, and all other targets too. */

@@ -11,7 +11,7 @@ export const forgetCommand = archiveCommand({
   args: ['TARGET'],
   description: 'Forget the copies on a target that no rule uses, unless it has a last copy',
   options: [{ long: 'confirm',
-    description: 'Give up the deleted files and earlier versions that only this target has' }],
+    description: 'Give up the history that only this target has, and trust unread copies' }],
   run: (args, io) => withArchive(args, io, async (ctx) => {
     const target = args.positional(0);
     const copies = await forgetTarget(ctx, target, { confirm: args.flag('confirm') });

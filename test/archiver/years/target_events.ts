@@ -46,6 +46,15 @@ async function makeRedundant(r: Routine): Promise<void> {
   r.oracle.noteFilled();
 }
 
+/** Reads the remaining copies first, if `forget` asks for that. */
+async function forget({ product }: Routine, name: string, confirm: boolean): Promise<void> {
+  await product.forget(name, confirm).catch(async (e: unknown) => {
+    if (!String(e).includes('have not been read recently')) throw e;
+    await product.verify();
+    await product.forget(name, confirm);
+  });
+}
+
 /** "Add, replace or retire a target" in docs/archiver.md. */
 async function replace(r: Routine, old: TargetEntry): Promise<void> {
   const { site, site: { settings: { targets, copies, homeCopies } } } = r;
@@ -59,7 +68,7 @@ async function replace(r: Routine, old: TargetEntry): Promise<void> {
   // them (reference/archive-commands.md). The oracle still requires every version afterwards.
   const mayConfirm = old.storage.isScrapped && site.production.isFromDump;
   const remaining = targets.map((t) => (t === old ? added : t));
-  await patiently(r, (confirm) => r.product.forget(old.name, confirm), mayConfirm);
+  await patiently(r, (confirm) => forget(r, old.name, confirm), mayConfirm);
   await patiently(r, (confirm) => r.setPolicy({ targets: remaining }, confirm), mayConfirm);
   old.storage.isScrapped = true;
   await r.run();

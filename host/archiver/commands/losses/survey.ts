@@ -24,6 +24,7 @@ import { lostFiles, lostIfForgotten } from './files.js';
 import { lostInMove, unknownInMove } from './moved.js';
 import { lostNeededParts, lostPartsOfDump, lostRetainedParts } from './parts.js';
 import { lostOnUnnamedTargets } from './unnamed.js';
+import { unreadCopies } from './unread.js';
 import { unrecordedFiles } from './unrecorded.js';
 import { lostVersions } from './versions.js';
 
@@ -52,6 +53,7 @@ const LEAVE_STEPS: readonly Step[] = [
   { kinds: ['neededPart'], find: lostNeededParts },
   { kinds: ['version'], find: lostVersions },
   { kinds: ['retainedPart'], find: lostRetainedParts },
+  { kinds: ['unreadCopy'], find: unreadCopies },
 ];
 const DUMP_STEPS: readonly Step<DumpEvidence>[] = [
   { kinds: ['file'], find: lostFiles },

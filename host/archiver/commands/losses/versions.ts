@@ -251,7 +251,7 @@ class LostVersions {
   }
 }
 
-function fileOf({ path, ino }: Version): string {
+export function fileOf({ path, ino }: Version): string {
   if (path === null) return `inode ${ino}`;
   return printable(JSON.stringify(Buffer.from(path, 'latin1').toString()));
 }
