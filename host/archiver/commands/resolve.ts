@@ -5,17 +5,22 @@
  * Invariants
  *   - the bytes on disk are archived and in the catalogue first, if their rule asks for a copy
  *   - blocks are given up for the kept copy only after all of it was read with the right SHA-256
+ *   - the conflict is in the catalogue before it ends, so the losing copy can be found for `keep`
  *   - the mark goes last, so an interrupted run can be repeated
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
+import { findEarlier } from '../catalogue/earlier.js';
+import { Lineage } from '../catalogue/lineage.js';
+import { recordsOf, xattrMap } from '../catalogue/records.js';
 import { copyNow } from '../copy/copy_now.js';
 import { releaseForKept } from '../reclaim/release.js';
 import { differsFrom, verifyOnline } from '../stage/conflict.js';
 import type { StageService } from '../stage/stage.js';
 import type { Conflict, FileRecord } from '../state/record.js';
-import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsBefore }
-  from '../state/record.js';
+import {
+  CONFLICT, FAILED, decodeConflict, readConflict, readRecords, recordName, removeRecordsBefore,
+} from '../state/record.js';
 import { UNVERIFIED } from '../state/unverified.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
@@ -25,6 +30,12 @@ import type { Inode } from '../volume/volume.js';
 
 export type Side = 'disk' | 'copy';
 
+/** @param records latest first */
+function keptAmong(records: readonly FileRecord[], conflict: Conflict): FileRecord | undefined {
+  const kept = records.filter((record) => conflict.kept.includes(recordName(record)));
+  return kept.findLast(({ version }) => version === kept[0]?.version);
+}
+
 /** The archived bytes from before the latest conflict. @throws ENOENT if there is no conflict */
 export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord> {
   const conflict = await readConflict(file);
@@ -33,16 +44,35 @@ export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord>
       + "archived version with 'scoutfs archive restore PATH --to NEW_PATH'");
   }
   if (conflict === null) throw errnoError('ENOENT', 'it has no conflict');
-  const readKept = async (): Promise<FileRecord[]> =>
-    (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
-  let kept = await readKept();
-  if (kept.length === 0) {
+  let record = keptAmong(await readRecords(file), conflict);
+  if (record === undefined) {
     await ctx.mender.restoreRecords([file.ino]);
-    kept = await readKept();
+    record = keptAmong(await readRecords(file), conflict);
   }
-  const record = kept.findLast(({ version }) => version === kept[0]?.version);
   if (record !== undefined) return record;
   throw errnoError('ENODATA', "the record of its kept copy is lost; use '--keep disk'");
+}
+
+/**
+ * `keptRecord` for a conflict that has been resolved. Its container has had a reference until then,
+ * so its `keep` has begun only at the resolution.
+ * @throws ENOENT or EAGAIN
+ */
+export async function formerKeptRecord(ctx: Context, file: Inode): Promise<FileRecord> {
+  const { store, parts } = await ctx.catalogue.retainedParts();
+  const inode = { ino: Number(file.ino), crtime: (await file.stat()).crtimeNs, links: [] };
+  let record = undefined as FileRecord | undefined;
+  const { isCertain } = await findEarlier(Lineage.eachOnce(store, parts), [{ inode, path: null }],
+    { warn: (text) => { ctx.log.warn(text); } }, (_, { inode: line }) => {
+      const mark = xattrMap(line).get(CONFLICT);
+      record = mark && keptAmong(recordsOf(line), decodeConflict(mark));
+      return record !== undefined;
+    });
+  if (record !== undefined) return record;
+
+  if (isCertain) throw errnoError('ENOENT', "it has no conflict, and has had none within 'keep'");
+  throw errnoError('EAGAIN', 'it has no conflict, and the catalogue cannot be searched for a '
+    + 'resolved one; try again when all targets are reachable');
 }
 
 function isNeverCopied({ placement, stat }: FileView): boolean {

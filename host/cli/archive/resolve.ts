@@ -1,9 +1,11 @@
 /**
  * `scoutfs archive resolve PATH... --keep disk|copy`: ends conflicts between the bytes on disk and
- * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead.
+ * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead,
+ * or after the resolution, to undo it.
  */
 import * as fs from 'node:fs/promises';
-import { FileCommands, UNVERIFIED, isFatal, keptRecord, readConflict } from '../../archiver.js';
+import { FileCommands, UNVERIFIED, formerKeptRecord, isFatal, keptRecord, readConflict }
+  from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -19,7 +21,8 @@ async function saveKept(ctx: Context, commands: FileCommands, { ino }: NamedFile
 Promise<void> {
   await using file = await ctx.volume.open(ino);
   if (file === null) throw errnoError('ENOENT', 'it was deleted');
-  const record = await keptRecord(ctx, file);
+  const isOpen = await hasConflict(ctx, ino);
+  const record = await (isOpen ? keptRecord : formerKeptRecord)(ctx, file);
   const out = await fs.open(encodePath(to), 'wx', 0o600).catch((e: unknown) => {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot create '${printable(to)}': ${strerrorNr(errno)}`);
@@ -64,7 +67,9 @@ function run(args: Args, io: CommandIo): Promise<number> {
     await FileCommands.run(ctx, async (commands) => {
       for await (const file of named.files(volume.root.dev)) {
         try {
-          if (!await hasConflict(ctx, file.ino)) continue;
+          // A resolved conflict takes a search of the catalogue, so its file has to be named.
+          const isNamedToSave = side === null && file.path.equals(encodePath(named.paths[0] ?? ''));
+          if (!isNamedToSave && !await hasConflict(ctx, file.ino)) continue;
           found++;
           if (side === null) await saveKept(ctx, commands, file, to);
           const isEnded = side === null || await commands.resolve(file.ino, side);
@@ -96,7 +101,7 @@ export const resolveCommand = archiveCommand({
     { long: 'keep', value: 'SIDE',
       description: 'disk: accept the contents on disk; copy: replace them with the earlier copy' },
     { long: 'to', value: 'FILE',
-      description: 'Decide nothing: write the earlier copy to a new file, to compare the two' },
+      description: 'Decide nothing: write the earlier copy to a new file, also after --keep' },
   ],
   examples: [
     ['Save the archived copy, to compare it',

@@ -40,6 +40,11 @@ END`);
   rig.mustArchive('resolve', rig.mnt, '--keep', 'disk');
   t.strictSame([rig.problems(), rig.archive('verify', '--online').status], [[], 0]);
   t.ok(rig.read('corrupt') !== original, 'the bytes on disk stay');
+
+  rig.mustArchive('resolve', rig.file('corrupt'), '--to', `${saved}2`);
+  t.ok(fs.readFileSync(`${saved}2`, 'utf8') === original, 'the losing copy can still be saved');
+  t.match(rig.archive('resolve', rig.file('intact'), '--to', `${saved}3`),
+    { status: 1, err: 'no conflict' });
 });
 
 t.test('a file is read once for all of its hard links', OPTIONS, async (t) => {
