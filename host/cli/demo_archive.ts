@@ -69,8 +69,8 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
     const text = `targets:\n  ${TARGET_NAME}: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`;
     fs.writeFileSync(policy, editableCopy(readPolicy(Buffer.from(text), policy), io.env.random));
-    const { status, stderr } = await runCommand(
-      [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
+    const { status, stderr } = await runCommand([process.execPath, SCOUTFS, 'archive', 'init',
+      '--same-disk', '-p', first.mountPoint, policy]);
     if (status !== 0) {
       io.err(`${WARNING}the demo runs without an archive: ${stderr.trim()}`);
       return '';

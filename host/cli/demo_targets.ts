@@ -74,7 +74,7 @@ Promise<void> {
   const policy = `${to}.yaml`;
   fs.writeFileSync(policy, corrected);
   const { status, stderr } =
-    await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
+    await runCommand([process.execPath, ...policyCommand(mountPoint), '--same-disk', policy]);
   removeFile(policy);
   if (status !== 0) {
     throw new Error(`${to} cannot replace the absent ${from} (${stderr.trim()}); copy the `

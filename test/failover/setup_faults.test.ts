@@ -154,7 +154,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
 
     t.match(await outcome(recover), `scoutfs archive kit --install ${KIT}`);
     const summary = (await host.run(`scoutfs archive kit --install ${KIT}; ${TAPE}/scoutfs-tape scan
-      ${recover}`)).split('\n\n').at(-1) ?? '';
+      ${recover} || [ $? = 4 ]`)).split('\n\n').at(-1) ?? '';
     t.match(summary, /^\/mnt\/t is mounted, but new files are not archived: .* has a lease/);
     t.equal(await host.run('umount /mnt/t >&2; mount /mnt/t; timeout 90 cat /mnt/t/old'), 'old',
       'the agent starts with the mount');

@@ -27,10 +27,11 @@ for d in bin sbin lib lib32 lib64 etc usr var; do
     mount -t overlay -o "lowerdir=/$d,upperdir=.layers/$d,workdir=.layers/$d.work" none "$d"
   fi
 done
-# setup refuses a target on tmpfs.
-mkdir .layers/backup{,.work,.lower}
-mount -t overlay -o lowerdir=.layers/backup.lower,upperdir=.layers/backup \\
-  -o workdir=.layers/backup.work none backup
+# A new target on tmpfs is refused.
+for d in archive backup; do
+  mkdir .layers/$d{,.work,.lower}
+  mount -t overlay -o lowerdir=.layers/$d.lower,upperdir=.layers/$d,workdir=.layers/$d.work none $d
+done
 for d; do mkdir -p ".$d"; mount --bind -o ro "$d" ".$d"; done
 mount --bind "$scratch/files" scratch
 mount --rbind /sys sys

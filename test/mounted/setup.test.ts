@@ -100,6 +100,17 @@ t.test('a new system disk gets no kit or key that the archive lacks', { skip }, 
     setup 3 $DIR; omits 'Move the recovery kit'`);
 });
 
+t.test('a volume that may not archive is not reported as complete', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL; echo text >$DIR/f; scoutfs archive copy $DIR/f
+    scoutfs archive run -p $DIR & agent=$!
+    until ls /backup/near/n | grep owner | cut -d. -f9 | grep -q '^[1-9]'; do sleep 0.2; done
+    setup 4 --from-kit $KIT --meta /dev/newmeta --data /dev/newdata /mnt/other
+    says 'new files are not archived'; omits 'files may be missing'
+    kill $agent; wait $agent
+    scoutfs archive takeover -p /mnt/other; setup 3 /mnt/other`);
+});
+
 t.test('a recovery with a lost target', { skip }, async (t) => {
   passes(t, String.raw`
     setup 3 $USUAL --target /backup/lost; echo text >$DIR/f; scoutfs archive copy $DIR/f

@@ -39,7 +39,7 @@ import { differenceFromWanted, generatePolicy, identityPathOf, withOptionAdvice 
   from './policy.js';
 import type { ArchivePlan, Stored } from './stored_archive.js';
 import { namesOf, storedArchive } from './stored_archive.js';
-import { checkSeparateDisk, targetFindings } from './target_checks.js';
+import { SAME_DISK, checkSeparateDisk, targetFindings } from './target_checks.js';
 import type { VolumePlan } from './volume.js';
 
 /** @param givenFiles the contents of key files that are not installed yet, by their paths */
@@ -71,8 +71,8 @@ export async function checkLocations(s: Setup, v: VolumePlan, policy: Policy,
 
   const findings = targetFindings(policy.targets, present, { devices: v, isNewVolume: v.isNew,
     isCluster: s.args.flag('members') || v.cluster !== undefined });
-  for (const { text, stopsSetup } of findings) {
-    if (stopsSetup) refuse(text);
+  for (const { text, kind } of findings) {
+    if (kind !== 'warning') refuse(text);
     s.warn(text);
   }
 }
@@ -208,7 +208,7 @@ async function createArchive(s: Setup, given: PolicyFile): Promise<void> {
 
 /** The refusals that an existing archive and a recovery do not get. */
 async function checkNewArchive(s: Setup, v: VolumePlan, file: PolicyFile): Promise<void> {
-  if (!s.args.flag('same-disk')) checkSeparateDisk(file.policy, v);
+  if (!s.args.flag(SAME_DISK.long)) checkSeparateDisk(file.policy, null, v);
   if (v.isNew) {
     await refuseNewMistakes(file, null, null, [{ dir: s.dir, root: '/' }]);
     return;

@@ -43,6 +43,7 @@ import { checkRecordedDirectories } from './shared_targets.js';
 import type { Stored } from './stored_archive.js';
 import { namesOf } from './stored_archive.js';
 import { withContext } from './summary.js';
+import { SAME_DISK, checkSeparateDisk } from './target_checks.js';
 import { matchTargets } from './target_match.js';
 import type { VolumePlan } from './volume.js';
 
@@ -160,7 +161,7 @@ async function store(s: Setup, base: PolicyFile, next: PolicyFile): Promise<void
 
   // The plan has printed some of the warnings, and a later step may update the kit.
   const { warnings } = await changePolicy(ctx, volume, next, { ...s.io, err: () => undefined },
-    locationOptionsOf(s.args));
+    { ...locationOptionsOf(s.args), sameDisk: s.args.flag(SAME_DISK.long) });
   const kitWarning = await withContext(s, (now) => outdatedKitText(now, s.dir));
   for (const text of [...warnings, ...logged]) if (text !== kitWarning) s.warn(text);
 }
@@ -182,6 +183,7 @@ async function planAdded(s: Setup, v: VolumePlan, stored: Stored, file: PolicyFi
   const targets = targetsWith(named, s3.later, common);
   const next = extend(s, file, targets);
   await checkLocations(s, v, next.policy, file.policy.targets);
+  if (!s.args.flag(SAME_DISK.long)) checkSeparateDisk(next.policy, file.policy, v);
 
   const fresh: TargetSpec[] = [];
   for (const spec of testable) {

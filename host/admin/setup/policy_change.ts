@@ -5,7 +5,8 @@
  *   - the changes are printed before anything is stored
  *   - the policy is replaced only if it is still the one that was checked and compared
  */
-import type { MountedVolume, PolicyChange, PolicyFile, TargetSpec } from '../../archiver.js';
+import type { MountedVolume, Policy, PolicyChange, PolicyFile, TargetSpec }
+  from '../../archiver.js';
 import {
   Context, changeLine, checkPolicyChange, checksumWarnings, hasOldHeader, isOutdated, keepChange,
   keepInForce, newTargets, policyChanges, recordSource, storePolicy, withPolicyLock,
@@ -14,12 +15,19 @@ import type { ChangeOptions, KeepChange } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { errnoError } from '../../observe/errors.js';
 import { outdatedKitText } from '../archive/kit_file.js';
-import { checkNewPolicy, checkPolicyFile, createFolders } from '../archive/policy_file.js';
+import { checkNewFolder, checkNewPolicy, checkPolicyFile, createFolders }
+  from '../archive/policy_file.js';
 import type { ToolIo } from '../io.js';
 import { holdText, keepChangeText } from '../operations/keep_text.js';
 import { publishingTargets } from '../operations/no_targets.js';
+import { refuse } from './plan.js';
 import { recordNewDirectories } from './shared_targets.js';
-import { storageOf, targetFindings } from './target_checks.js';
+import { checkSeparateDisk, storageOf, targetFindings } from './target_checks.js';
+
+export interface PolicyOptions extends ChangeOptions {
+  /** The administrator accepts that all copies of a file are on the volume's disk. */
+  sameDisk?: boolean;
+}
 
 export interface ChangedPolicy {
   changes: PolicyChange[];
@@ -53,10 +61,24 @@ export function warnOfOldFile({ text, origin }: PolicyFile, changes: readonly Po
   return [warning];
 }
 
-/** Prints the findings of `setup` as warnings. @param present the targets in force */
-export async function warnOfTargets(volume: MountedVolume, { policy }: PolicyFile,
-  present: readonly TargetSpec[], io: ToolIo): Promise<string[]> {
-  const findings = targetFindings(policy.targets, present, await storageOf(volume));
+/**
+ * Refuses the new locations that `setup` would refuse, and prints its other findings as warnings.
+ * Call `checkPolicyFile` first.
+ * @param stored the policy that it would replace
+ */
+export async function checkTargets(volume: MountedVolume, { policy }: PolicyFile,
+  stored: Policy | null, io: ToolIo, { sameDisk = false }: PolicyOptions): Promise<string[]> {
+  const present = stored?.targets ?? [];
+  // The findings would describe the storage beneath a missing mount.
+  for (const spec of policy.targets) {
+    if (!present.some(({ name }) => name === spec.name)) checkNewFolder(spec, policy.targets);
+  }
+
+  const storage = await storageOf(volume);
+  const findings = targetFindings(policy.targets, present, storage);
+  for (const { text, kind } of findings) if (kind === 'newFault') refuse(text);
+  if (!sameDisk && storage.devices !== null) checkSeparateDisk(policy, stored, storage.devices);
+
   for (const { text } of findings) io.err(WARNING + text);
   return findings.map(({ text }) => text);
 }
@@ -86,20 +108,20 @@ async function notesAfterChange(ctx: Context, volume: MountedVolume, file: Polic
  * @throws EBUSY if the file is outdated, or the policy has changed since `ctx` was opened
  */
 export async function changePolicy(ctx: Context, volume: MountedVolume, file: PolicyFile,
-  io: ToolIo, o: ChangeOptions = {}): Promise<ChangedPolicy> {
+  io: ToolIo, o: PolicyOptions = {}): Promise<ChangedPolicy> {
   const { policy, text, origin } = file;
   const outdated = await outdatedText(ctx, file);
   if (outdated !== null) throw errnoError('EBUSY', outdated);
 
   await checkNewPolicy(file, ctx.policy, volume);
   const warnings = await checkPolicyFile(file, volume, io);
+  warnings.push(...await checkTargets(volume, file, ctx.policy, io, o));
   const added = await newTargets(ctx, policy);
   const { permit, warnings: notes } = await checkPolicyChange(ctx, text, added, o);
   const shorterKeep = await keepChange(ctx, policy.keepMs);
 
   const changes = printChanges(ctx, file, io);
   warnings.push(...warnOfOldFile(file, changes, io));
-  warnings.push(...await warnOfTargets(volume, file, ctx.policy.targets, io));
 
   await withPolicyLock(ctx, async () => {
     await ctx.state.checkPermit(permit);

@@ -1,9 +1,13 @@
 /**
  * Finds the targets that would not protect a site. `setup` and every later change of the policy
- * share these checks. Only `setup` refuses: scripts rely on the others to accept such a policy.
+ * share these checks.
+ *
+ * Invariant: `archive policy` accepts what the stored policy has already, so that an upgrade
+ * prevents no other change.
  */
-import type { MountedVolume, Policy, TargetSpec } from '../../archiver.js';
-import { dumpSettingsOf, exposesFiles } from '../../archiver.js';
+import { tmpdir } from 'node:os';
+import type { MountedVolume, Policy, Rule, TargetSpec } from '../../archiver.js';
+import { conditionText, dumpSettingsOf, exposesFiles } from '../../archiver.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
@@ -17,6 +21,9 @@ import { backingOf, isOnSameDisk } from './same_disk.js';
 const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
 const CONTROL_WAIT_MS = 5000;
 
+export const SAME_DISK = { long: 'same-disk',
+  description: "Accept that all copies of a file are on the volume's own disk" };
+
 export interface SiteStorage {
   /** Null if the mount does not tell. */
   devices: Devices | null;
@@ -28,13 +35,13 @@ export interface SiteStorage {
 
 export interface TargetFinding {
   text: string;
-  stopsSetup: boolean;
+  /** `setup` refuses every fault, and the other commands only that of a new location. */
+  kind: 'warning' | 'fault' | 'newFault';
 }
 
 type Directory = Extract<TargetSpec, { kind: 'folder' }>;
 
-const warning = (text: string): TargetFinding => ({ text: printable(text), stopsSetup: false });
-const fault = (text: string): TargetFinding => ({ text: printable(text), stopsSetup: true });
+const warning = (text: string): TargetFinding => ({ text: printable(text), kind: 'warning' });
 
 export async function storageOf({ ident }: MountedVolume): Promise<SiteStorage> {
   const mount = listMounts().find((each) => each.ident === ident);
@@ -51,18 +58,25 @@ function isTemporary(path: string): boolean {
     /^(tmpfs|ramfs)$/.test(mountOf(futurePath(path), mountTable())?.type ?? ''));
 }
 
+/** Nobody relies on a volume that is temporary itself. */
+function isTrial(device: string): boolean {
+  const path = backingOf(device);
+  return isTemporary(path) || (!isBlockDevice(path) && isInside(path, tmpdir()));
+}
+
 function* deviceFindings({ name, folder }: Directory, { devices, isNewVolume }: SiteStorage,
   isNew: boolean): Generator<TargetFinding> {
   if (devices === null) return;
 
+  const fault = (text: string): TargetFinding =>
+    ({ text: printable(text), kind: isNew ? 'newFault' : 'fault' });
   const { meta, data } = devices;
   const inside = [meta, data].find((path) => isInside(path, folder));
   if (inside !== undefined) {
     yield fault(`${inside} is inside the target ${folder}: give the target its own directory`);
   }
 
-  // A volume that is temporary itself is only a trial.
-  if (isNew && isTemporary(folder) && !isTemporary(data)) {
+  if (isNew && isTemporary(folder) && !isTrial(data)) {
     yield fault(`target ${name}: ${folder} is temporary storage, so released files would be lost: `
       + 'choose a permanent directory');
   }
@@ -74,19 +88,36 @@ function* deviceFindings({ name, folder }: Directory, { devices, isNewVolume }: 
   }
 }
 
+/** The rules whose copies are all in these directories. */
+function rulesWithin({ targets, rules }: Policy, folders: readonly string[]): Rule[] {
+  const names = targets.filter((spec) => spec.kind === 'folder' && folders.includes(spec.folder))
+    .map(({ name }) => name);
+  return rules.filter(({ copies }) =>
+    copies.length > 0 && copies.every((name) => names.includes(name)));
+}
+
+/** Whether the stored policy copies a rule's files only to these directories too. */
+function wasWithin(stored: Policy, rule: Rule, folders: readonly string[]): boolean {
+  const within = rulesWithin(stored, folders);
+  const copying = stored.rules.filter(({ copies }) => copies.length > 0);
+  return within.some((was) =>
+    within.length === copying.length || conditionText(was) === conditionText(rule));
+}
+
 /**
- * For a new archive. Either device counts: without the metadata, the data device is of no use.
+ * Either device counts: without the metadata, the data device is of no use.
+ * @param stored the policy that it would replace. Its other directories may hang, and are not read.
  * @throws if the files of a rule would be lost with one disk, unless the volume is only a trial
  */
-export function checkSeparateDisk({ targets, rules }: Policy, { meta, data }: Devices): void {
-  const directories = targets.filter((spec) => spec.kind === 'folder');
+export function checkSeparateDisk(policy: Policy, stored: Policy | null, { meta, data }: Devices):
+void {
+  const folders = policy.targets.flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []));
   for (const device of [data, meta]) {
-    if (isTemporary(backingOf(device))) continue;
+    if (isTrial(device)) continue;
 
-    const beside = directories.filter(({ folder }) => isOnSameDisk(folder, device))
-      .map(({ name }) => name);
-    const rule = rules.find(({ copies }) =>
-      copies.length > 0 && copies.every((name) => beside.includes(name)));
+    const beside = folders.filter((folder) => isOnSameDisk(folder, device));
+    const rule = rulesWithin(policy, beside)
+      .find((each) => stored === null || !wasWithin(stored, each, beside));
     if (rule === undefined) continue;
 
     refuse(`target ${rule.copies.join(', ')} is on the same disk as ${device}, so one failure `

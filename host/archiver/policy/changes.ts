@@ -151,7 +151,7 @@ function conditionsOf({ match, larger, smaller, uid, gid, project }: Rule):
     .flatMap(([key, value]) => (value === undefined ? [] : [[key, value]]));
 }
 
-function conditionText(rule: Rule): string {
+export function conditionText(rule: Rule): string {
   const parts = conditionsOf(rule).map(([key, value]) =>
     `${key} ${typeof value === 'number' ? bytesText(value) : value.join(', ')}`);
   return parts.length === 0 ? 'all other files' : parts.join('; ');

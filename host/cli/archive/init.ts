@@ -4,7 +4,8 @@
 import { NO_LIFECYCLE_RULES, checkNewPolicy, locationOptionsOf, readPolicyFile }
   from '../../admin/archive/policy_file.js';
 import { initVolume } from '../../admin/operations/init.js';
-import { warnOfTargets } from '../../admin/setup/policy_change.js';
+import { checkTargets } from '../../admin/setup/policy_change.js';
+import { SAME_DISK } from '../../admin/setup/target_checks.js';
 import { startAgentUnit } from './agent_unit.js';
 import { hostOf } from './host.js';
 import { archiveCommand, openVolume } from './session.js';
@@ -13,15 +14,17 @@ export const initCommand = archiveCommand({
   name: 'init',
   args: ['POLICY-FILE'],
   description: 'Test the targets of a policy and store it in the volume',
-  options: [NO_LIFECYCLE_RULES],
+  options: [NO_LIFECYCLE_RULES, SAME_DISK],
   printsAdvice: true,
   run: async (args, io) => {
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
     await checkNewPolicy(file, null, volume);
+    const host = hostOf(volume, io);
+    const checkPolicy = async (): Promise<string[]> => [...await host.checkPolicy(file),
+      ...await checkTargets(volume, file, null, io, { sameDisk: args.flag(SAME_DISK.long) })];
     const { archiveId: id, warnings } =
-      await initVolume(hostOf(volume, io), file, locationOptionsOf(args));
-    warnings.push(...await warnOfTargets(volume, file, [], io));
+      await initVolume({ ...host, checkPolicy }, file, locationOptionsOf(args));
 
     const targets = file.policy.targets.map((target) => target.name);
     io.out(targets.length === 0 ? 'Stored the policy. It has no targets, so nothing is archived.'

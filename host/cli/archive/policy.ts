@@ -6,12 +6,14 @@ import { effectsOf } from '../../admin/archive/effects.js';
 import { NO_LIFECYCLE_RULES, checkNewPolicy, checkPolicyFile, locationOptionsOf, readPolicyFile }
   from '../../admin/archive/policy_file.js';
 import { keepChangeText } from '../../admin/operations/keep_text.js';
-import { changePolicy, outdatedText, printChanges, warnOfOldFile, warnOfTargets }
+import type { PolicyOptions } from '../../admin/setup/policy_change.js';
+import { changePolicy, checkTargets, outdatedText, printChanges, warnOfOldFile }
   from '../../admin/setup/policy_change.js';
+import { SAME_DISK } from '../../admin/setup/target_checks.js';
 import {
   Context, NOT_INITIALIZED, dryRun, editableCopy, keepChange, ruleText, withoutRevisionLine,
 } from '../../archiver.js';
-import type { ChangeOptions, MountedVolume, PolicyFile, Rule } from '../../archiver.js';
+import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
@@ -19,8 +21,8 @@ import { snakeCase } from '../json_keys.js';
 import { amountText, archiveCommand, openVolume, unreleasableTexts, withArchive, withProgress }
   from './session.js';
 
-async function showDryRun(volume: MountedVolume, file: PolicyFile, io: CommandIo):
-Promise<number> {
+async function showDryRun(volume: MountedVolume, file: PolicyFile, o: PolicyOptions,
+  io: CommandIo): Promise<number> {
   const { policy } = file;
   await using ctx = await Context.open(effectsOf(volume, io)).catch((e: unknown) => {
     if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
@@ -28,9 +30,9 @@ Promise<number> {
   });
   await checkNewPolicy(file, ctx?.policy ?? null, volume);
   const warnings = await checkPolicyFile(file, volume, io);
+  warnings.push(...await checkTargets(volume, file, ctx?.policy ?? null, io, o));
   const changes = ctx === null ? [] : printChanges(ctx, file, io);
   warnings.push(...warnOfOldFile(file, changes, io));
-  warnings.push(...await warnOfTargets(volume, file, ctx?.policy.targets ?? [], io));
 
   const outdated = ctx && await outdatedText(ctx, file);
   if (outdated !== null) {
@@ -59,7 +61,7 @@ Promise<number> {
   return 0;
 }
 
-async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, o: ChangeOptions,
+async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, o: PolicyOptions,
   io: CommandIo): Promise<number> {
   const { changes, added, shorterKeep, warnings } =
     await changePolicy(ctx, volume, file, io, o);
@@ -80,6 +82,7 @@ export const policyCommand = archiveCommand({
     { long: 'confirm',
       description: 'Apply a shorter keep now, and give up history that a target takes with it' },
     NO_LIFECYCLE_RULES,
+    SAME_DISK,
   ],
   examples: [
     ['Print a copy to edit', 'scoutfs archive policy -p /mnt/archive > policy.yaml'],
@@ -88,14 +91,14 @@ export const policyCommand = archiveCommand({
   run: async (args, io) => {
     const [path, confirm] = [args.optional(0), args.flag('confirm')];
     const file = path === undefined ? null : readPolicyFile(path);
+    const o = { confirm, sameDisk: args.flag(SAME_DISK.long), ...locationOptionsOf(args) };
     if (file !== null && args.flag('dry-run')) {
       await using volume = await openVolume(args);
-      return await showDryRun(volume, file, io);
+      return await showDryRun(volume, file, o, io);
     }
     return withArchive(args, io, async (ctx, volume) => {
       const stored = { policy: ctx.policy, text: ctx.policyText };
-      if (args.flag('dry-run')) return showDryRun(volume, stored, io);
-      const o = { confirm, ...locationOptionsOf(args) };
+      if (args.flag('dry-run')) return showDryRun(volume, stored, o, io);
       if (file !== null || confirm) return change(ctx, volume, file ?? stored, o, io);
       io.write(editableCopy(stored, io.env.random));
       io.result({ text: withoutRevisionLine(ctx.policyText), policy: snakeCase(ctx.policy) });
