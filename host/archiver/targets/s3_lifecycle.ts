@@ -88,7 +88,8 @@ export class S3Lifecycle {
         (e.kind !== 'down' || (e.status < 500 && e.s3Code === ''));
       if (!isReply) throw e;
 
-      const hasNone = e.status === 404 || e.status === 501 || e.s3Code === 'NotImplemented';
+      const hasNone = e.kind === 'missing' || [404, 501].includes(e.status) ||
+        e.s3Code === 'NotImplemented';
       const reply = e.status === 0 ? 'an invalid reply' : `HTTP ${e.status} ${e.s3Code}`.trim();
       this.denial = hasNone ? null : reply;
       return [];
