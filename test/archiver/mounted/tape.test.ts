@@ -8,6 +8,7 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { MARKER_KEY } from '../../../host/archiver.js';
 import { KEYS } from '../codec_rig.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
 import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
@@ -151,14 +152,22 @@ t.test('evidence from tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     tape.insert('A00001');
   });
 
-  await t.test('a part that is corrupt only on tape is found, and written again', async (t) => {
-    const keys = (await tape.run(['list', 'n/0'])).stdout.toString().match(/^\S+/gm) ?? [];
-    t.ok(keys.length > 0);
-    for (const key of keys) corruptOnTape(tape, (await tape.run(['get', key])).stdout);
+  await t.test('objects that are corrupt only on tape are found, and written again', async (t) => {
+    rig.must('dump-metadata', '--online', '--upload', rig.meta, rig.path('dump'));
+    corruptOnTape(tape, fs.readFileSync(rig.path('dump')).subarray(0, 1024));
+    const parts = (await tape.run(['list', 'n/0'])).stdout.toString().match(/^\S+/gm) ?? [];
+    t.ok(parts.length > 0);
+    for (const key of [MARKER_KEY, ...parts]) {
+      corruptOnTape(tape, (await tape.run(['get', key])).stdout);
+    }
 
-    t.match(drill(), { status: 1, err: /n\/0/ });
-    t.match(rig.archive('verify'), { status: 1 });
-    t.equal(rig.archive('verify').status, 0, 'the first run has replaced it');
+    const err = /scoutfs-archive\.json .*tape scan[^]*\.dump .*tape scan[^]*n\/0/;
+    t.match(drill(), { status: 1, err });
+    t.match(rig.archive('dumps', '--verify'), { status: 1 });
+    t.match(rig.archive('verify'), { status: 1, err });
+    const again = rig.archive('verify');
+    t.match(again, { status: 1, json: { catalogue: { corrupt: 0 } } }, 'it has replaced the parts');
+    await tape.run(['scan']);
     t.match(drill(), { status: 0 });
 
     await rig.wipe();
