@@ -20,7 +20,7 @@ function losingCopy(s: Scene): Promise<Buffer> {
 
 await t.test('--keep disk can be undone', async (t) => {
   const s = await archived(`${ONE}${ON_DEMAND}keep: 4d\n`);
-  await t.rejects(losingCopy(s), { errno: 'ENOENT' });
+  await t.rejects(losingCopy(s), { code: 'ENOENT' });
   corruptBlock(s, 'a');
   t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
   await runDays(s, 10);

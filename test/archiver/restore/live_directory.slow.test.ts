@@ -77,7 +77,7 @@ void t.test('a cold part that the index lacks is not thawed', async (t) => {
     freeze(a, 1);
     await a.restore('d', NEAR);
     t.notOk(isThawing(a));
-    await t.rejects(a.withoutIndex(() => a.restore('d/gone', NEAR)), { errno: 'EAGAIN' });
+    await t.rejects(a.withoutIndex(() => a.restore('d/gone', NEAR)), { message: /thaw/ });
   }
 });
 
