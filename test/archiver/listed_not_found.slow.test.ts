@@ -87,3 +87,16 @@ void t.test('a failure of the key service makes no copy bad, and loses none', as
     }
   }
 });
+
+void t.test('a failure of the key service does not send every container to repair', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  for (let nr = 0; nr < 20; nr++) {
+    await s.write(`f${nr}`);
+    await s.once();
+  }
+  answer404(s, (key) => key.startsWith('c/'));
+  await verify(s);
+
+  const copies = await s.with((ctx) => Array.fromAsync(copiesOn(ctx, ctx.targets.all, [])));
+  t.ok(copies.some(({ copy }) => copy.failing === undefined));
+});

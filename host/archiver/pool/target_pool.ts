@@ -353,6 +353,8 @@ export class PooledTarget {
   private stallMsOf(kind: Kind): number {
     const patientMs = Math.max(this.transferStallMs, REQUIRED_STALL_MS);
     if (this.isRequired) return patientMs;
+    // A tape program loads a cartridge before it says that it lacks a container.
+    if (kind === 'stat' && this.spec.sequential === true) return this.transferStallMs;
     if (kind !== 'put' && kind !== 'get') return STALL_MS;
     // A read can fail over, and an agent can fill the target later.
     return this.pool.all.length > 1 ? this.transferStallMs : patientMs;

@@ -78,6 +78,11 @@ export class ReleaseReads {
     return copy === undefined ? null : { id: ledger.id, copy };
   }
 
+  /** Whether `unreadFor` can return this copy. @param isOnly no other copy replaces its data */
+  mayNeedRead(copy: Copy, isOnly: boolean, moves: Moves): boolean {
+    return this.isDoubtful(copy, isOnly, moves) && this.mayRead(copy);
+  }
+
   /** The last change of a ledger that the catalogue must have before a release. */
   neededSeq(ledger: Ledger, metaSeq: bigint): bigint {
     const before = this.catalogued.get(ledger.id);

@@ -63,14 +63,16 @@ const hasNoCopy = (inode: InodeLine): boolean =>
 /** The latest deletions, back to a pause or to a time that lacks some of their names. */
 function lastRemoval(history: History, { deletions }: Survey): Removal | null {
   let removal = null as Removal | null;
-  let [startMs, since] = [0, 0];
+  let startMs = 0;
+  let since = 0;
   for (const [part, each] of [...deletions].sort(([a], [b]) => b - a)) {
     const timeMs = history.endMs(part) ?? 0;
     if (removal !== null && (startMs - timeMs > PAUSE_MS || since >= part)) break;
 
     removal = { before: history.parts[part - 1] as ListedPart,
       count: (removal?.count ?? 0) + each.count, endMs: removal?.endMs ?? timeMs };
-    [startMs, since] = [timeMs, Math.max(since, each.since)];
+    startMs = timeMs;
+    since = Math.max(since, each.since);
   }
   return removal;
 }
@@ -187,7 +189,8 @@ export class OmittedFiles {
       const [root, ...entries] = child.entriesAt(to - 1);
       const state: LastState =
         { part: history.parts[to - 1] as ListedPart, root: root?.inode ?? null, entries };
-      const [path, inode] = [namesAlong(state), inodeOf(state)];
+      const path = namesAlong(state);
+      const inode = inodeOf(state);
       const exists = to === history.parts.length;
       if (!exists && (ending !== 'deleted' || hasNoCopy(inode))) continue;
       if (!await this.selection.isAllowed(state)) continue;

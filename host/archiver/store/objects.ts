@@ -400,6 +400,15 @@ interface ProbeOptions {
   onDoubt?: (reason: string) => void;
 }
 
+/** So many objects in a row more likely show a fault of the target. */
+export const STREAK_MAX = 16;
+
+/** Counts a listed object that is not found. @returns false if the key service may be down */
+export function countNotFound(target: PooledTarget): boolean {
+  target.failedObjects++;
+  return target.failedObjects <= STREAK_MAX;
+}
+
 /**
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
@@ -430,7 +439,7 @@ Promise<Health> {
     if (e instanceof ListedNotFoundError && await target.probe('read')) {
       onDoubt?.(e.message);
       const isNew = copy.failing === undefined && copy.old === null;
-      if (marksBad && isNew) await markFailing(ctx, id, copy);
+      if (marksBad && isNew && countNotFound(target)) await markFailing(ctx, id, copy);
     }
     return 'unreachable';
   }

@@ -111,7 +111,7 @@ t.test('many paths, older versions, and a target that is down', { skip }, async 
   fs.renameSync(join(rig.dir, 'unmounted'), join(rig.dir, 'far'));
 
   await rig.wipe();
-  t.match(rig.mustArchive('rebuild', rig.policy), { older: [{ path: 'e/edited' }] });
+  t.match(rig.archive('rebuild', rig.policy), { status: 4, json: { older: [{ path: 'e/edited' }] } });
   rig.mustArchive('run', '--once');
   sh('mv near/c near.c; mv far/c far.c', rig.dir);
   t.match(rig.archive('restore', 'e/edited'), { status: 1, err: /^edited: no readable copy/m },

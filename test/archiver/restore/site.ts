@@ -63,13 +63,13 @@ export function command<T>(s: Scene, o: Options,
 }
 
 export function restoreIn(s: Scene, path: string,
-  o: Options & { overwrite?: boolean; released?: boolean } = {}): Promise<Restored> {
+  o: Options & { overwrite?: boolean; released?: boolean; to?: string } = {}): Promise<Restored> {
   const { volume = s.mount.volume(), atMs, allowGaps = false, overwrite = false } = o;
   const sources = [{ shown: path, names: splitPath(Buffer.from(path)), existing: 0 }];
 
   return operation(s, volume, o, (host) =>
     withStoredTargets(host, { atMs, allowGaps }, (recovery, written) => restoreFiles(recovery, {
-      sources, isList: false, to: undefined, overwrite,
+      sources, isList: false, to: o.to, overwrite,
       released: o.released === true ? host.effects() : undefined,
       mount: { volume, path: '/', written }, fileSystem: simFileSystem(volume),
     })));

@@ -121,3 +121,15 @@ void t.test('a user hears only of a deleted directory that the user could list',
     t.equal(a.err.includes('--at'), status === 4);
   }
 });
+
+void t.test('a repeated restore elsewhere has the status of the first', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await put(s.mount, FILES);
+  await archive(s);
+  s.mount.unlink('case/1');
+  await archive(s);
+  s.mount.mkdir('to');
+  for (const run of ['first', 'second']) {
+    t.equal((await restoreIn(s, 'case', { to: 'to' })).status, 0, run);
+  }
+});

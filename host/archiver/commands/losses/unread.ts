@@ -6,20 +6,19 @@
  *   - a copy needs a read exactly if a release would read it first (`reclaim/release_reads.ts`)
  *   - a leaving target that cannot show its copy is not held back: it could repair nothing
  */
-import { isOlder } from '../../../observe/archive/stored.js';
 import { U64Set } from '../../../util/u64_set.js';
 import type { Version } from '../../keeper/needed_versions.js';
 import { readVersions, versionsIn } from '../../keeper/needed_versions.js';
 import type { Loss } from '../../policy/permit.js';
 import { ReleaseReads } from '../../reclaim/release_reads.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
-import { isReadable, isRetained } from '../../state/ledger.js';
+import { countsForPolicy, isReadable, isRetained } from '../../state/ledger.js';
 import { isPurged } from '../../state/purge_marks.js';
 import type { Context } from '../../store/context.js';
 import { holds } from '../../store/inspect.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import type { Moves } from '../../store/moved_targets.js';
-import { isUnreadSinceMove, movedSpecs, readMoves } from '../../store/moved_targets.js';
+import { movedSpecs, readMoves } from '../../store/moved_targets.js';
 import type { Evidence } from './evidence.js';
 import { fileOf } from './versions.js';
 
@@ -32,14 +31,20 @@ async function goodLeavingCopies(evidence: Evidence, ledger: Ledger): Promise<Co
 }
 
 /** The containers that are worth a reading of the catalogue. */
-async function candidates(evidence: Evidence, moves: Moves): Promise<U64Set> {
-  const { ctx, remaining } = evidence;
-  const mayNeedRead = (copy: Copy): boolean => remaining.includes(copy.target) &&
-    (isUnreadSinceMove(moves, copy) || isOlder(copy.verified, ctx.now(), ctx.tuning.trustMs));
+async function candidates(evidence: Evidence, staying: readonly string[], moves: Moves):
+Promise<U64Set> {
+  const { ctx } = evidence;
+  const reads = ReleaseReads.of(ctx);
+  const mayNeedRead = ({ copies }: Ledger): boolean => {
+    const left = copies.filter((copy) => staying.includes(copy.target) && countsForPolicy(copy));
+    // A copy with gaps can lack a segment, which then depends on the other one.
+    const isOnly = left.length === 1 || left.some(({ gaps }) => gaps.length > 0);
+    return left.some((copy) => reads.mayNeedRead(copy, isOnly, moves));
+  };
 
   const ids = new U64Set();
   for await (const { ledger } of walkLedgers(ctx)) {
-    if (ledger === null || !isRetained(ledger) || !ledger.copies.some(mayNeedRead)) continue;
+    if (ledger === null || !isRetained(ledger) || !mayNeedRead(ledger)) continue;
     if ((await goodLeavingCopies(evidence, ledger)).length > 0) ids.add(ledger.id);
   }
   return ids;
@@ -60,10 +65,10 @@ export async function* unreadCopies(evidence: Evidence): AsyncGenerator<Loss> {
   const moves = new Map(await readMoves(ctx));
   for (const name of moving) moves.set(name, Infinity);
 
-  const ids = await candidates(evidence, moves);
+  const staying = evidence.remaining.filter((name) => ctx.targets.find(name) !== undefined);
+  const ids = await candidates(evidence, staying, moves);
   if (ids.size === 0) return;
 
-  const staying = evidence.remaining.filter((name) => ctx.targets.find(name) !== undefined);
   await using versions = await readVersions(ctx, await evidence.retainedParts(), ids);
   for (const id of ids) {
     const ledger = await evidence.ledger(id);
