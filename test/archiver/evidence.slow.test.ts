@@ -104,9 +104,10 @@ void t.test('a part that is lost on all targets is replaced in the same run', as
   const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/0'));
   await s.once();
   for (const key of parts()) s.near.objects.delete(key);
-  t.strictSame(await s.once(), []);
+  t.match(await s.once(), [/catalogue part is lost on all targets/]);
   t.not((await s.status()).catalogue.baseMs, null);
   t.ok(parts().length > 0);
+  t.strictSame(await s.once(), []);
 });
 
 void t.test('a target that garbles every read does not end the catalogue chain', async (t) => {

@@ -11,7 +11,7 @@ import { STATE } from '../../host/archiver/state/keys.js';
 import { Context } from '../../host/archiver/store/context.js';
 import type { FileView } from '../../host/archiver/store/inspect.js';
 import { inspect } from '../../host/archiver/store/inspect.js';
-import { verifyCopies } from '../../host/archiver/store/verify.js';
+import { verifyCatalogue, verifyCopies } from '../../host/archiver/store/verify.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
@@ -208,6 +208,7 @@ void t.test('a move reads nothing, and says to keep the old storage', async (t) 
   t.strictSame(reads, []);
 
   await s.with(verify);
+  await s.with(verifyCatalogue);
   t.equal(await problems(s), '');
   t.notOk(await s.with((ctx) => ctx.state.has(STATE.moved)), 'status reads no more ledgers');
 });
@@ -234,6 +235,7 @@ void t.test('after a move, a release reads a copy unless another one has stayed'
     [TWO, moved(TWO).replace('/f', '/other'), true]] as const) {
     const s = await copied(from + ON_DEMAND, 0);
     await s.setPolicy(to + ON_DEMAND);
+    await s.with(verifyCatalogue);
     s.corrupt(s.near, 'a');
     await release(s, 'a');
     t.strictSame(s.offline('a'), isRead ? [] : ['a'], to);

@@ -106,7 +106,8 @@ t.test('only a checkpoint or a cache of the wrong shape counts as absent', async
   t.strictSame([...absent], ['arc.first_seq', 'arc.sources', 'arc.changing.0123456789abcdef',
     'arc.directories', 'arc.rescan', 'arc.unreleasable', 'arc.once', 'arc.swept', 'arc.dormant.3',
     'arc.ledgers', 'arc.audit', 'arc.auditing', 'arc.verifying', 'arc.keys', 'arc.index',
-    'arc.index.paused', 'arc.verified', 'arc.moved', 'arc.locks.near', 'arc.fence.10.0.0.1']);
+    'arc.index.paused', 'arc.verified', 'arc.moved', 'arc.moved.near', 'arc.locks.near',
+    'arc.fence.10.0.0.1']);
   t.strictSame([...accepted], ['arc.cursor.copy', 'arc.reads', 'arc.audit.near', 'arc.history',
     'arc.searched', 'arc.verified.far', 'arc.cancelled', 'arc.forgotten.far', 'arc.kit'],
   'these are marks, are only compared, or lose only the malformed field');

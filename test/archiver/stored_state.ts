@@ -64,6 +64,7 @@ export const RELEASED: readonly (readonly [name: string, value: object])[] = [
   ['arc.verified.far', { verifyMs: 1, at: 0, agent: 'a.b', medium: 'T1' }],
   ['arc.verified.far', { verifyMs: 1, at: 1.5 }],
   ['arc.moved', { targets: [['near', 1]] }],
+  ['arc.moved.near', { at: 1, isCorrupt: false }],
   ['arc.online.0', { started: 1, ino: null }],
   ['arc.online.0', { started: 1, ino: 1024 }],
   ['arc.locks.near', { terms: 't', at: 1, after: '', failed: ['c/1.a.tar'], skipped: 0 }],

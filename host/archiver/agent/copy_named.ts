@@ -34,27 +34,43 @@ type Check = Copied | 'exempt' | 'deleted'
 class EarlierCopies {
   hasBad = false;
   private readonly startMs: number;
-  private readonly probes = new Map<bigint, Promise<void>>();
+  private readonly probes = new Map<bigint, Promise<string[]>>();
 
   constructor(private readonly ctx: Context) {
     this.startMs = ctx.now();
   }
 
-  async probe(record: FileRecord | null, ledgers: LedgerCache): Promise<void> {
+  /** @returns the targets that could not show their copy */
+  async probe(record: FileRecord | null, ledgers: LedgerCache): Promise<Set<string>> {
+    const unreachable = new Set<string>();
     for (const { container: id } of record?.segments ?? []) {
       const probe = this.probes.get(id) ?? this.probeContainer(id, ledgers);
       this.probes.set(id, probe);
-      await probe;
+      for (const name of await probe) unreachable.add(name);
     }
+    return unreachable;
   }
 
-  private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<void> {
+  private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<string[]> {
+    const unreachable: string[] = [];
     for (const copy of (await ledgers.get(id))?.copies.filter(countsForPolicy) ?? []) {
-      if (copy.written > this.startMs || await probeCopy(this.ctx, id, copy) !== 'bad') continue;
+      if (copy.written > this.startMs) continue;
+
+      const health = await probeCopy(this.ctx, id, copy, { needsKey: false });
+      // The caller reads a copy again that has failed its last read.
+      if (health === 'unreachable' && copy.failing === undefined) unreachable.push(copy.target);
+      if (health !== 'bad') continue;
       this.hasBad = true;
       ledgers.forget(id);
     }
+    return unreachable;
   }
+}
+
+function unconfirmedText({ targets }: Context, name: string): string {
+  const problem = targets.get(name).problem('read') ?? targets.get(name).notices().at(-1);
+  return `its copy on ${name} cannot be confirmed: ${
+    problem?.message ?? "see 'scoutfs archive status'"}`;
 }
 
 /** An empty file gets no record, so only this brings it into a part before the first base. */
@@ -80,13 +96,16 @@ async function check(ctx: Context, read: Read, ledgers: LedgerCache, earlier: Ea
     if (view.stat.size === 0) {
       return copied.metaSeq > unscannedSeq ? copied : await touched(ctx, view.ino, copied);
     }
-    await earlier.probe(view.record, ledgers);
+    const unreachable = await earlier.probe(view.record, ledgers);
     const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
     if (failingIn !== undefined) {
       return { lacking: view.record?.segments.map(({ container }) => container) ?? [],
         reason: `container ${failingIn} failed its last read` };
     }
-    if (unusable === null && lacking.length === 0) return copied;
+    if (unusable === null && lacking.length === 0) {
+      const name = copied.targets.find((each) => unreachable.has(each));
+      return name === undefined ? copied : { reason: unconfirmedText(ctx, name), lacking: [] };
+    }
     const missing = [...new Set(lacking.flatMap((l) => l.targets))];
     const problem = ctx.targets.problems().find((p) => view.placement.copies.includes(p.target));
     const cause = view.failure?.reason ?? problem?.message ??
@@ -166,9 +185,13 @@ async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: Rea
     const second = repair === null ? first : await catalogue.survey();
     for (const [file, { targets, metaSeq }] of copied) {
       const behind = laggingTargets(second, targets, file.ino, metaSeq);
+      // The survey has only the last known state of a target that it could not list.
+      const unlisted = targets.find((name) => second.targets.get(name)?.base === 0);
       if (behind.length > 0) {
         onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
           repair?.errors[0] ?? "see 'scoutfs archive status'"}`);
+      } else if (unlisted !== undefined) {
+        onFailure(file, unconfirmedText(ctx, unlisted));
       } else if (second.hasFlaws && await hasFlawedLine(ctx, second, file.ino)) {
         onFailure(file, 'it has a copy, but is not released, because the catalogue entry of it or '
           + "of a directory above it is incomplete or missing; see 'scoutfs archive status'");

@@ -4,6 +4,7 @@
  */
 import type { TaskName } from '../../observe/archive/tasks.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
 import { STATE } from '../state/keys.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -12,6 +13,9 @@ import { Roster } from './roster.js';
 import { whileServing } from './serving.js';
 import { TASKS, isInPolicy, runStep } from './tasks.js';
 import { Workers } from './workers.js';
+
+const LOST_PART = 'a catalogue part is lost on all targets, so earlier versions may not be '
+  + 'restorable; if other storage has the objects below n/, copy them back';
 
 /** A task by its name alone runs until it has no more to do. */
 type Step = TaskName | ((run: Run) => Promise<unknown>);
@@ -54,7 +58,8 @@ class Run {
       if (isFatal(e)) throw e;
       ctx.stop.check();
       this.undone.add(asScoutfsError(e).message);
-      ctx.stats.errors.set(name, asScoutfsError(e).message);
+      // `status` judges the ownership itself, and would repeat this error after a takeover.
+      if (!isNotOwner(e)) ctx.stats.errors.set(name, asScoutfsError(e).message);
     }
   }
 }
@@ -142,6 +147,7 @@ Promise<{ summary: Heartbeat; undone: string[] }> {
     ...ctx.targets.reports().map((problem) => problem.message), ...run.undone,
     ...Object.values(TASKS).flatMap((task) => task.backlog?.(w) ?? []),
     ...failedFiles > 0 ? [`${failedFiles} files failed`] : [],
+    ...ctx.catalogue.hasFoundLoss ? [LOST_PART] : [],
   ];
   const summary = w.roster.describe(ctx, w.activity);
   await ctx.state.set(STATE.once, summary);

@@ -127,6 +127,8 @@ export interface Contradiction {
 export class Catalogue {
   /** This process is the `adopt` for which all others wait (`state/recovery.ts`). */
   isAdopting = false;
+  /** This process was the first to find a part lost on all targets. */
+  hasFoundLoss = false;
   private readonly entries: EntryCache = { floor: 0, entries: new Map() };
   private readonly journalProgress: JournalProgress = new Map();
   private readonly pinned = new Set<number>();
@@ -423,6 +425,7 @@ export class Catalogue {
     const floor = listing.isWhole ? await this.floorOf(listing, o) : listing.state.floor;
     const pass = new Maintenance(this.d, listing, floor, this.pinned);
     await pass.repair(o);
+    this.hasFoundLoss ||= pass.hasNewLoss;
     return pass;
   }
 

@@ -26,7 +26,7 @@ import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
 import type { ListedPart, MediumCheck, ReadFailure, Replica } from './part_store.js';
 import { checkWithoutKey, readReplica } from './part_store.js';
 import type { PartEntry } from './state.js';
-import { NO_CHAIN, firstNeeded } from './state.js';
+import { NO_CHAIN, firstNeeded, isExpected } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { putPart } from './writer.js';
 
@@ -52,6 +52,8 @@ export interface MaintainOptions {
   isRoutine?: boolean;
   /** Finds the parts that live files still need. Without it, none are deleted. */
   neededParts?: () => Promise<ReadonlySet<number>>;
+  /** A target is left with a part that is not known to be intact, or is corrupt on all targets. */
+  onDoubt?: (target: string, kind: 'unread' | 'lost') => void;
   /** Runs before each part, with its number. */
   progress?: (done: number, total: number, next: number) => Promise<void>;
 }
@@ -79,6 +81,8 @@ export function isUploading(d: CatalogueDeps, entry: PartEntry | null): boolean 
 export class Maintenance {
   readonly result: Maintained =
     { filled: 0, corrupt: 0, pruned: 0, lost: [], unknown: [], errors: [] };
+  /** It has found a part lost on all targets that no earlier pass had. */
+  hasNewLoss = false;
   /** Targets that have failed in this pass and are left alone until the next. */
   private readonly failing = new Set<Target>();
   private readonly refusals = new Map<Target, number>();
@@ -94,8 +98,9 @@ export class Maintenance {
   }
 
   async repair(o: MaintainOptions): Promise<void> {
-    const { verify: isAudit = false, verifyFrom = 0, progress, isSplit, checkMedium } = o;
+    const { verify: isAudit = false, verifyFrom = 0, progress, isSplit, onDoubt } = o;
     const { floor, result, listing: { files, state, store } } = this;
+    for (const { target } of store.listErrors) onDoubt?.(target, 'unread');
     // Those below the floor of the state are left because files need them.
     const kept = store.parts.filter(({ number }) => number >= floor || number < state.floor);
     // Oldest first, so that an interruption leaves no gap.
@@ -108,11 +113,12 @@ export class Maintenance {
       if (isUploading(this.d, entry)) continue;
       if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
       if ((await files.part(part.number))?.expired === true) continue;
-      if (await files.knows(part)) await this.fill(part, entry, verify, checkMedium);
+      if (await files.knows(part)) await this.fill(part, entry, verify, o);
       else if (part.number >= floor) result.unknown.push(part.id);
     }
     const isChainIntact = await this.findLost();
     if (!isChainIntact) {
+      this.hasNewLoss = true;
       for (const { name } of store.reachable) await requestAudit(this.d.volume, name);
       this.d.log.warn('catalogue: a needed part is lost on all targets; starting a new base');
       await files.update((now) => now.base === state.base ? NO_CHAIN : {});
@@ -144,8 +150,11 @@ export class Maintenance {
   }
 
   private async fill(part: ListedPart, entry: PartEntry | null, verify: boolean,
-    checkMedium?: MediumCheck): Promise<void> {
+    { checkMedium, onDoubt }: MaintainOptions): Promise<void> {
     const { d, result, listing: { state, store } } = this;
+    // An interrupted upload can leave a truncated object, which nothing needs.
+    const isNeeded = entry?.confirmed === true || part.id === state.head;
+    const doubt = isNeeded || (entry !== null && isExpected(entry)) ? onDoubt : undefined;
     let good: Part | null = null;
     let cold: Replica | undefined;
     let isCertain = store.unreachable.length === 0;
@@ -171,24 +180,30 @@ export class Maintenance {
       if (failure?.corrupt === true) corrupt.push({ ...replica, message: failure.message });
       else if (failure !== null && needsKey) unverified.push({ ...replica, ...failure });
       else if (failure?.isCold !== true) have.add(replica.target);
-      if (failure?.corrupt === false && !needsKey) result.errors.push(failure.message);
+      if (failure?.corrupt === false && !needsKey) {
+        result.errors.push(failure.message);
+        doubt?.(replica.target.name, 'unread');
+      }
       isCertain &&= read instanceof Part || failure?.corrupt === true;
     }
     // One for other keys may be intact or forged, so it is kept, and gets a readable one beside it.
     for (const { target, message } of unverified.filter((each) => !have.has(each.target))) {
       result.errors.push(message);
-      if (good === null) have.add(target);
+      if (good !== null) continue;
+      have.add(target);
+      doubt?.(target.name, 'unread');
     }
     // A corrupt object that was replaced stays until its part expires.
-    for (const { message } of corrupt.filter(({ target }) => !have.has(target))) {
+    for (const { target, message } of corrupt.filter((each) => !have.has(each.target))) {
       result.corrupt++;
       result.errors.push(message);
+      if (good === null) doubt?.(target.name, isCertain ? 'lost' : 'unread');
     }
     part.replicas = part.replicas.filter(({ target }) => have.has(target));
-    if (good !== null || (verify && isCertain)) await this.setUnreadable(part, good === null);
+    const hasChanged =
+      (good !== null || (verify && isCertain)) && await this.setUnreadable(part, good === null);
     if (good === null) {
-      // An interrupted upload can leave a truncated object, which nothing needs.
-      const isNeeded = entry?.confirmed === true || part.id === state.head;
+      if (hasChanged && isNeeded) this.hasNewLoss = true;
       if (isCertain && isNeeded) result.lost.push(part.id);
       if (cold !== undefined && store.reachable.some((target) => !have.has(target))) {
         result.errors.push((await thawParts(cold.target, [cold.key], 'repair')).message);
@@ -207,13 +222,17 @@ export class Maintenance {
       await requestAudit(d.volume, target.name);
       part.replicas.push({ target, key, size: good.bytes.length });
     }
+    for (const { target } of corrupt) {
+      if (!part.replicas.some((each) => each.target === target)) doubt?.(target.name, 'unread');
+    }
   }
 
-  private async setUnreadable({ id, number }: ListedPart, isUnreadable: boolean): Promise<void> {
+  /** @returns whether that is a change */
+  private async setUnreadable({ id, number }: ListedPart, isUnreadable: boolean): Promise<boolean> {
     const { files } = this.listing;
     const entry = await files.part(number);
-    if (entry === null || (entry.unreadable === id) === isUnreadable) return;
-    await files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
+    if (entry === null || (entry.unreadable === id) === isUnreadable) return false;
+    return files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
   }
 
   private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {

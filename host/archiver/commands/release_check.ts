@@ -1,64 +1,71 @@
 /**
- * Asks the targets for a file's data before the low-level `scoutfs release` frees it. One good copy
- * of each segment is enough, and the catalogue need not have the file yet.
+ * Asks the targets for a file's data before the low-level `scoutfs release` frees it.
  *
- * Invariant: that copy has just been probed, and read if it is doubtful (`release_reads.ts`).
+ * Invariant: the file passes the checks of `reclaim/release_evidence.ts`, with two exceptions
+ *   - one target with a good copy of each segment is enough
+ *   - the catalogue may lag: the release of one range would otherwise prevent that of the next
  */
-import type { Unread } from '../reclaim/release_reads.js';
+import type { Objection } from '../reclaim/release_evidence.js';
+import { Evidence, objectionToUnread } from '../reclaim/release_evidence.js';
 import { ReleaseReads } from '../reclaim/release_reads.js';
 import { onlineSegments } from '../reclaim/release_units.js';
-import { countsForPolicy, readLedger } from '../state/ledger.js';
+import { countsForPolicy } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { holds } from '../store/inspect.js';
-import { readMoves } from '../store/moved_targets.js';
-import { confirmedCopies, probeUpload } from '../store/objects.js';
-import { trialTenure } from '../store/trial_volume.js';
 import type { Range } from '../targets/target.js';
 import type { Inode } from '../volume/volume.js';
 
-/** @returns why a segment has no good copy, or else the copies that have to be read */
-async function probeAll(ctx: Context, segments: readonly Segment[]): Promise<string | Unread[]> {
-  const moves = await readMoves(ctx);
-  // The check of an upload can write to the target, which a trial volume must not do.
-  const isTrial = await trialTenure(ctx) !== null;
-  const unread: Unread[] = [];
-  for (const segment of segments) {
-    const id = segment.container;
-    const ledger = await readLedger(ctx.volume, id);
-    const copies = ledger?.copies.filter((c) => countsForPolicy(c) && holds(c, segment)) ?? [];
+const withCopies = (view: FileView, copies: string[]): FileView =>
+  ({ ...view, placement: { ...view.placement, copies } });
 
-    const doubts: string[] = [];
-    const options = { mustLast: true, onDoubt: (doubt: string): void => { doubts.push(doubt); } };
-    const good: string[] = [];
-    for (const copy of await confirmedCopies(ctx, id, copies, options)) {
-      if (isTrial || await probeUpload(ctx, copy) === 'good') good.push(copy.target);
-    }
-    if (good.length === 0) {
-      return doubts[0] ?? ctx.targets.reports()[0]?.message ?? `container ${id} has no good copy`;
-    }
+/** @returns the targets that pass with this segment, or why none does */
+async function goodTargets(ctx: Context, evidence: Evidence, view: FileView, segment: Segment):
+Promise<string[] | Objection> {
+  const id = segment.container;
+  const copies = (await evidence.ledgers.get(id))?.copies ?? [];
+  const good: string[] = [];
+  let first: Objection | undefined;
+  for (const { target } of copies.filter((c) => countsForPolicy(c) && holds(c, segment))) {
+    if (ctx.targets.find(target) === undefined) continue;
 
-    const doubtful = ReleaseReads.of(ctx).unreadFor(ledger, segment, good, moves);
-    if (doubtful !== null) unread.push(doubtful);
+    const claim = { view: withCopies(view, [target]), segments: [segment], seq: 0n };
+    const objection = await evidence.check(claim);
+    if (objection === null || objection.outcome === 'uncatalogued') good.push(target);
+    else first ??= objection;
   }
-  return unread;
+  return good.length > 0 ? [...new Set(good)]
+    : first ?? { outcome: 'refused', reason: `container ${id} has no good copy` };
 }
 
-/** @returns null if the targets have the online data of this range */
-export async function whyNoObject(ctx: Context, file: Inode, { record, stat }: FileView,
-  range: Range): Promise<string | null> {
-  const inRange = record?.segments.filter(({ offset, length }) =>
-    offset < range.offset + range.length && range.offset < offset + length) ?? [];
-  const segments = await onlineSegments(file, stat, inRange);
+async function objectionTo(ctx: Context, file: FileView, segments: readonly Segment[]):
+Promise<Objection | null> {
+  const evidence = await Evidence.gather(ctx);
+  const ledgers = await evidence.ledgers.load([file]);
+  const unread = [];
+  for (const segment of segments) {
+    const good = await goodTargets(ctx, evidence, file, segment);
+    if (!Array.isArray(good)) return good;
 
-  let found = await probeAll(ctx, segments);
-  if (typeof found !== 'string' && found.length > 0) {
-    await Array.fromAsync(ReleaseReads.of(ctx).readFor(new Map([[file, found]])));
-    found = await probeAll(ctx, segments);
+    const view = withCopies(file, good);
+    const objection = evidence.checkMoved(view);
+    if (objection !== null) return objection;
+    unread.push(...evidence.unreadOf(view, [segment], ledgers));
   }
-  if (typeof found === 'string') return found;
+  return objectionToUnread(unread);
+}
 
-  const [unread] = found;
-  return unread === undefined ? null : `its copy on ${unread.copy.target} cannot be read now`;
+/** @returns null if the targets have the online data of this range @throws NOT_OWNER */
+export async function whyNoObject(ctx: Context, file: Inode, view: FileView, range: Range):
+Promise<string | null> {
+  const inRange = view.record?.segments.filter(({ offset, length }) =>
+    offset < range.offset + range.length && range.offset < offset + length) ?? [];
+  const segments = await onlineSegments(file, view.stat, inRange);
+
+  const objection = await objectionTo(ctx, view, segments);
+  if (objection?.unread === undefined) return objection?.reason ?? null;
+
+  await Array.fromAsync(ReleaseReads.of(ctx).readFor(new Map([[file, objection.unread]])));
+  return (await objectionTo(ctx, view, segments))?.reason ?? null;
 }

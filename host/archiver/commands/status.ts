@@ -42,7 +42,7 @@ import { LedgerCache, VIEW_PARTS, inspectRow, protectionOf, readFailure }
 import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
-import { countUnread, readMoves } from '../store/moved_targets.js';
+import { countUnread, readMovedCatalogues, readMoves } from '../store/moved_targets.js';
 import { filesWithoutData } from '../store/no_data.js';
 import { MINUTE_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
@@ -91,6 +91,8 @@ export interface TargetStatus {
   unknownObjects: number;
   /** Only with a probe, after a move: a minimum of the copies that have not been read since. */
   unreadCopies?: number;
+  /** What is known of its catalogue since it has moved, unless that is intact. */
+  movedCatalogue?: 'unread' | 'corrupt';
   /** Only for an encrypted target that was probed. */
   keys?: TargetKeys;
 }
@@ -256,7 +258,10 @@ export class StatusReader {
 
   private async addUnread(targets: readonly TargetStatus[], ledgersMax: number): Promise<void> {
     const counts = await countUnread(this.ctx, await readMoves(this.ctx), ledgersMax);
+    const catalogues = await readMovedCatalogues(this.ctx);
     for (const target of targets) {
+      const move = catalogues.get(target.name);
+      if (move !== undefined) target.movedCatalogue = move.isCorrupt ? 'corrupt' : 'unread';
       const count = counts.get(target.name);
       if (count !== undefined) target.unreadCopies = count;
     }

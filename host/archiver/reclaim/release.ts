@@ -230,7 +230,7 @@ class Release {
     const doubtful = record.segments.filter((segment) =>
       evidence.unreadOf(view, [segment], ledgers).length > 0);
     const online = await onlineSegments(file, view.stat, doubtful);
-    return objectionToUnread(evidence.unreadOf(view, online, ledgers));
+    return objectionToUnread(evidence.unreadOf(view, online, ledgers)) ?? evidence.checkMoved(view);
   }
 
   /** Hashes the units, and runs all steps but the last. */

@@ -152,7 +152,8 @@ class Releases<F extends { ino: bigint }> {
 
     const matched: Small<F>[] = [];
     for (const small of due) {
-      const objection = evidence.objectionTo(small, facts) ?? objectionToUnread(small.unread);
+      const objection = evidence.objectionTo(small, facts) ?? objectionToUnread(small.unread) ??
+        evidence.checkMoved(small.view);
       if (objection !== null) this.onDone(small.file, objection);
       else if (hash('sha256', small.row.data as Buffer) === small.unit.sha256) matched.push(small);
       else toOpen.add(small.file);

@@ -229,6 +229,12 @@ export const STATE = {
       + 'read at the new location',
     ifLost: gone('those copies count as read, and wait for their periodic verification'),
   }),
+  movedParts: stateKeys('arc.moved.TARGET', {
+    decode: advisory(object({ at: countOf, isCorrupt: booleanOf })),
+    meaning: 'the target has moved `at` that time, and its catalogue has not been read since. '
+      + '`isCorrupt`: it has been read, and no target could replace a corrupt part',
+    ifLost: gone('the catalogue counts as read, and waits for the weekly audit'),
+  }),
   online: stateKeys('arc.online.SHARE', {
     decode: object({ started: optional(countOf), ino: optional(countOf) }),
     meaning: 'when `verify_online` has `started` on that share, and its next `ino`, which is null '

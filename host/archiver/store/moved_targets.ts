@@ -1,14 +1,17 @@
 /**
- * Tracks the copies that nobody has read since their target got a new location. `policy` compares
- * only names and sizes there, because reading everything can take weeks.
+ * Tracks the copies and catalogues that nobody has read since their target got a new location.
+ * `policy` compares only names and sizes there, because reading everything can take weeks.
  *
  * Invariants
  *   - the time of a move is stored before its policy, and stays until every copy has been read
+ *   - a moved catalogue is reported until one pass has found or made all its parts intact
  *   - a read at a former location does not count
  */
+import type { Maintained, MaintainOptions } from '../catalogue/maintain.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import { locationOf } from '../policy/policy.js';
+import type { ValueOf } from '../state/family.js';
 import { STATE } from '../state/keys.js';
 import type { Copy } from '../state/ledger.js';
 import { isReadable, isRetained } from '../state/ledger.js';
@@ -20,6 +23,43 @@ export type Moves = ReadonlyMap<string, number>;
 
 export async function readMoves({ state }: Context): Promise<Moves> {
   return new Map((await state.get(STATE.moved))?.targets);
+}
+
+type MovedCatalogues = Map<string, ValueOf<typeof STATE.movedParts>>;
+
+/** The catalogues that are not known to be intact at their new location, by target. */
+export async function readMovedCatalogues({ state, targets }: Context): Promise<MovedCatalogues> {
+  const moved: MovedCatalogues = new Map();
+  for (const { name } of targets.all) {
+    const move = await state.get(STATE.movedParts.of(name));
+    if (move !== null) moved.set(name, move);
+  }
+  return moved;
+}
+
+/** Their targets. A catalogue that was found corrupt is not among them: a new base replaces it. */
+export async function unreadCatalogues(ctx: Context): Promise<string[]> {
+  const moved = await readMovedCatalogues(ctx);
+  return [...moved].filter(([, { isCorrupt }]) => !isCorrupt).map(([name]) => name);
+}
+
+/** `Catalogue.maintain`, which also records what a whole verification shows of moved targets. */
+export async function maintainAndRecord(ctx: Context, options: MaintainOptions):
+Promise<Maintained> {
+  const isWhole = options.verify === true && (options.verifyFrom ?? 0) === 0;
+  const moved = isWhole ? await readMovedCatalogues(ctx) : [];
+  const doubts = { unread: new Set<string>(), lost: new Set<string>() };
+  const result = await ctx.catalogue.maintain(
+    { ...options, onDoubt: (name, kind) => { doubts[kind].add(name); } });
+
+  for (const [name, { at }] of moved) {
+    const key = STATE.movedParts.of(name);
+    if (doubts.unread.has(name)) continue;
+    if (await hasMovedSinceOpen(ctx, name) || (await ctx.state.get(key))?.at !== at) continue;
+    if (doubts.lost.has(name)) await ctx.state.set(key, { at, isCorrupt: true });
+    else await ctx.state.remove(key);
+  }
+  return result;
 }
 
 export function isUnreadSinceMove(moves: Moves, { target, verified }: Copy): boolean {
@@ -40,6 +80,7 @@ export async function recordMoves(ctx: Context, next: Policy): Promise<void> {
   const moves = new Map(await readMoves(ctx));
   for (const { name } of specs) {
     moves.set(name, ctx.now());
+    await ctx.state.set(STATE.movedParts.of(name), { at: ctx.now(), isCorrupt: false });
     await ctx.state.remove(STATE.tapeVerified.of(name));
   }
   await ctx.state.set(STATE.moved, { targets: [...moves] });

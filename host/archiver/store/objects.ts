@@ -388,6 +388,8 @@ export async function markFailing(ctx: Store, id: bigint, copy: Copy): Promise<v
 }
 
 interface ProbeOptions {
+  /** False accepts a copy that this node cannot decrypt. */
+  needsKey?: boolean;
   marksBad?: boolean;
   /** By default, those of the stored policy. */
   targets?: Store['targets'];
@@ -414,14 +416,14 @@ export function countNotFound(target: PooledTarget): boolean {
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
 export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
-  { marksBad = true, targets = ctx.targets, mustLast = false, onDoubt }: ProbeOptions = {}):
-Promise<Health> {
+  { marksBad = true, targets = ctx.targets, mustLast = false, needsKey = true, onDoubt }:
+  ProbeOptions = {}): Promise<Health> {
   const target = targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
     const { size } = await target.io.stat(copy.key);
     if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
-    await checkKeyFor(target, copy);
+    if (needsKey) await checkKeyFor(target, copy);
     if (mustLast) await target.checkExpiry(copy.key);
     return copy.failing === undefined ? 'good' : 'unreachable';
   } catch (thrown) {

@@ -22,7 +22,7 @@ import type { ObjectEntry } from '../targets/target.js';
 import { UnavailableError, failureOf, unlessMissing } from '../targets/target.js';
 import { resolveAssumedHash } from './assumed_hash.js';
 import type { Context } from './context.js';
-import { endMovesIfRead, hasMovedSinceOpen, isUnreadSinceMove, readMoves }
+import { endMovesIfRead, hasMovedSinceOpen, isUnreadSinceMove, maintainAndRecord, readMoves }
   from './moved_targets.js';
 import type { Health } from './objects.js';
 import { checkObject, copyErrorOf, isBadObject, markBad, updateCopy } from './objects.js';
@@ -160,7 +160,7 @@ export async function verifyCatalogue(ctx: Context, onMedia = ctx.targets.all):
 Promise<Maintained> {
   if (await trialTenure(ctx) !== null) return verifyCatalogueReadOnly(ctx, onMedia);
   const checkMedium = mediumCheckOf(ctx, onMedia);
-  return ctx.catalogue.maintain({ keepMs: null, verify: true, checkMedium });
+  return maintainAndRecord(ctx, { keepMs: null, verify: true, checkMedium });
 }
 
 /** @param onMedia the targets whose cartridges may be loaded */

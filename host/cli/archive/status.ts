@@ -22,6 +22,12 @@ import { LABEL_WIDTH, hasStalledFeed, verdictLines } from './status_verdict.js';
 const EXAMPLES_MAX = 100;
 const TEXT_COLUMNS = 87;
 const BRIEF_LABELS = ['owner', 'keep', 'data device', 'archived', 'no copy yet', 'target'];
+const MOVED_CATALOGUE = {
+  unread: 'its catalogue has not been read: keep the old storage until the agents or '
+    + "'scoutfs archive verify' have read it",
+  corrupt: 'parts of its catalogue are corrupt: keep the old storage, copy the parts below n/ from '
+    + "there again, and run 'scoutfs archive verify'",
+};
 
 const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 
@@ -35,6 +41,8 @@ function targetProblems(t: TargetStatus): string[] {
     ...t.unreadCopies === undefined ? [] : [`target ${t.name} has moved, and has at least ${
       counted(t.unreadCopies, 'unread copy', 'unread copies')}: keep the old storage until the `
       + `agents or 'scoutfs archive verify ${t.name}' have read everything`],
+    ...t.movedCatalogue === undefined ? []
+      : [`target ${t.name} has moved, and ${MOVED_CATALOGUE[t.movedCatalogue]}`],
     ...t.unknownObjects === 0 ? [] : [`target ${t.name} has ${counted(t.unknownObjects, 'object')
     } that this volume does not know: list them with 'scoutfs archive verify'`],
   ];

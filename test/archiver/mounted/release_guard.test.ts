@@ -64,7 +64,7 @@ void t.test('scoutfs release', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS },
     t.match(inSubtree(), NO_COPY, 'without a mount of the root');
     rig.mustArchive('copy', rig.file('sub/file'));
     for (const path of rig.containersWith('near', 'sub/file\n')) fs.rmSync(path);
-    t.match(inSubtree(), /^kept, status 1: .*has no good copy/s);
+    t.match(inSubtree(), /^kept, status 1: .*its copy on near is missing/s);
     rig.mustArchive('copy', rig.file('sub/file'));
     t.equal(inSubtree(), RELEASED);
   } finally {
@@ -78,7 +78,7 @@ void t.test('scoutfs release', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS },
 
   rig.mustArchive('copy', create('missing'));
   for (const path of rig.containersWith('near', 'missing\n')) fs.rmSync(path);
-  t.match(await release(0, rig.file('missing')), /^kept, status 1: .*has no good copy.*--force/s);
+  t.match(await release(0, rig.file('missing')), /^kept, status 1: .*near is missing.*--force/s);
   rig.mustArchive('copy', rig.file('missing'));
   fs.renameSync(rig.path('near'), rig.path('unmounted'));
   t.match(await release(0, rig.file('missing')), /^kept, status 1: .*target near.*--force/s);
