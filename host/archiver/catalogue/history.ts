@@ -20,6 +20,7 @@ import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
+import { HistoryLosses } from './history_losses.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
@@ -42,6 +43,8 @@ export interface LastState {
   root: InodeLine | null;
   /** For a directory that was always empty: the last one at its path that was not. */
   populated?: LastState;
+  /** The number of a lost or invalid part that can have a later state. */
+  lostPart?: number;
 }
 
 interface LoadOptions extends SearchOptions {
@@ -52,6 +55,8 @@ interface LoadOptions extends SearchOptions {
   only?: readonly Path[];
   /** Gets each of `parts`, which saves the caller a second read. */
   onPart?: (contents: PartContents) => void;
+  /** The time at which `keep` begins. Without it, every missing part counts as expired. */
+  expiryMs?: number;
 }
 
 /** Indexes in `parts`; `to` is exclusive. */
@@ -145,16 +150,18 @@ function placesOf(inode: InodeLine): string[] {
     .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : []));
 }
 
-/** Accepts the root, and each inode from its first line with one of the hexadecimal names. */
+/** Accepts the root, invalid lines, and each inode from its first line with one of the names. */
 function filterOf(names: ReadonlySet<string>): (ino: number, text: string) => boolean {
   const accepted = new InoBitmap();
   accepted.add(ROOT_INO);
 
   return (ino, text) => {
     if (accepted.has(ino)) return true;
-    const hasName = decoded(text)?.links.some(({ name }) => names.has(name.toString('hex')));
-    if (hasName === true) accepted.add(ino);
-    return hasName === true;
+    const inode = decoded(text);
+    if (inode === null) return !text.includes('"deleted":');
+    const hasName = inode.links.some(({ name }) => names.has(name.toString('hex')));
+    if (hasName) accepted.add(ino);
+    return hasName;
   };
 }
 
@@ -282,8 +289,6 @@ export class PathHistory {
 export class History implements AsyncDisposable {
   /** Those that could be read. */
   readonly parts: ListedPart[] = [];
-  /** Whether every listed part and each of its lines was readable. */
-  isComplete = true;
   readonly headers: PartHeader[] = [];
   /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
   readonly chainStarts: number[] = [];
@@ -299,6 +304,7 @@ export class History implements AsyncDisposable {
   private reaches: Range[][] = [];
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
+  private readonly losses = new HistoryLosses();
   private readonly spans: SpillTable;
   private readonly shared: SharedLines<string>;
   /** The names in the paths of `only`, in hexadecimal, and the empty one of the root. */
@@ -326,6 +332,11 @@ export class History implements AsyncDisposable {
       await history[Symbol.asyncDispose]();
       throw e;
     }
+  }
+
+  /** Whether no part is lost, and each line was readable. */
+  get isComplete(): boolean {
+    return this.losses.isEmpty;
   }
 
   /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
@@ -407,7 +418,9 @@ export class History implements AsyncDisposable {
       };
       const earlier = last.directory === 0 ? last : await this.lastPopulated(spans) ?? last;
       const isRecreated = crtimeOf(earlier) !== crtimeOf(last);
-      states.set(path, { ...stateOf(last), ...isRecreated && { populated: stateOf(earlier) } });
+      const lostPart = this.losses.partAfter(last.name, parseInt(last.order, 16));
+      states.set(path, { ...stateOf(last), ...isRecreated && { populated: stateOf(earlier) },
+        ...lostPart !== undefined && { lostPart } });
     }
     return states;
   }
@@ -465,14 +478,18 @@ export class History implements AsyncDisposable {
     }
   }
 
-  private reportInvalid(part: number, message: string): void {
-    this.isComplete = false;
-    this.o.warn(`catalogue part ${this.parts[part]?.number}: ${message}`);
+  private reportInvalid(index: number, order: number, message: string, text?: string): void {
+    const part = this.parts[index]?.number ?? 0;
+    this.losses.add({ part, order }, text);
+    this.o.warn(`catalogue part ${part}: ${message}`);
   }
 
   private async readParts(lineage: Lineage, byInode: Sorter): Promise<void> {
-    const parts = replay(lineage,
-      { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
+    const parts = replay(lineage, { ...this.o, order: 'oldestFirst',
+      onUnreadable: ({ listed }) => {
+        this.losses.add({ part: listed.number, order: byInode.count });
+      } });
+    const read = [];
     const indexes = new Map<string, number>();
     const accepts = this.names && filterOf(this.names);
     for await (const { listed, contents, startsChain, branch, chain, gap } of parts) {
@@ -486,8 +503,10 @@ export class History implements AsyncDisposable {
       this.oldestLinked.set(listed, Math.max(chain, gap));
       this.headers.push(contents.header);
       this.o.onPart?.(contents);
+      read.push({ part: listed, header: contents.header, order: byInode.count });
 
-      for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {
+      const onInvalid = (why: string): void => { this.reportInvalid(i, byInode.count, why); };
+      for (const line of validLines(contents, onInvalid)) {
         const ino = inoOfLine(line) ?? 0;
         if (accepts?.(ino, line) === false) continue;
 
@@ -495,6 +514,8 @@ export class History implements AsyncDisposable {
         if (byInode.add(text)) await byInode.spill();
       }
     }
+    const { expiryMs } = this.o;
+    if (expiryMs !== undefined) this.losses.addMissing(lineage.store.parts, read, expiryMs);
   }
 
   /** As in `readChain`, the part before a missing one takes its place. */
@@ -521,14 +542,14 @@ export class History implements AsyncDisposable {
   }
 
   /** Null for a deletion; undefined for an invalid line, which is skipped. */
-  private decode(json: string, part: number): InodeLine | null | undefined {
+  private decode(json: string, part: number, order: number): InodeLine | null | undefined {
     try {
       const line = decodeLine(json);
       return 'deleted' in line ? null : line;
     } catch (e) {
       const { code, message } = asScoutfsError(e);
       if (code !== 'BAD_CATALOGUE') throw e;
-      this.reportInvalid(part, message);
+      this.reportInvalid(part, order, message, json);
       return undefined;
     }
   }
@@ -542,7 +563,7 @@ export class History implements AsyncDisposable {
 
     // Each base repeats the lines of the unchanged inodes.
     const isRepeated = last?.json === json && last.inode !== null;
-    const inode = isRepeated ? last.inode : this.decode(json, part);
+    const inode = isRepeated ? last.inode : this.decode(json, part, parseInt(field(2), 16));
     if (inode === undefined) return null;
     const places = isRepeated ? last.places : new Set(inode && placesOf(inode));
 

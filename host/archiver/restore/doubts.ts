@@ -9,6 +9,7 @@
 import { ScoutfsError, publicError } from '../../observe/errors.js';
 import type { Chain } from '../catalogue/chain.js';
 import { firstCompleteAfter } from '../catalogue/chain.js';
+import type { LastState } from '../catalogue/history.js';
 import type { InvalidInodes } from '../catalogue/invalid_inodes.js';
 import type { PartName } from '../catalogue/part.js';
 import { nameOfId, numberOfId } from '../catalogue/part.js';
@@ -98,6 +99,14 @@ export class Doubts {
     } else if (outdated?.mayHideFiles === true) {
       this.add('stale');
     }
+  }
+
+  /** For a deleted path that is restored. */
+  checkLastState({ lostPart }: LastState): void {
+    if (lostPart === undefined) return;
+    this.add('gaps');
+    this.recovery.warnAnyUser(`catalogue part ${lostPart} is missing, corrupt or has an invalid `
+      + 'line, and may have a later version of a deleted path; check the restored files');
   }
 
   /**

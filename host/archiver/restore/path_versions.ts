@@ -88,15 +88,15 @@ class Lister {
   }
 
   async resolveAll(path: Path): Promise<void> {
-    const { recovery: { access, effects, store, warn }, excerpt } = this;
+    const { recovery: { access, effects, search, store, warn }, excerpt } = this;
     for (const { number } of store.parts.filter((part) => excerpt.isFlawed(part))) {
       warn(`catalogue part ${number} has invalid lines`);
       this.isComplete = false;
     }
     const lineage = Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part));
     const withFiles: boolean[] = [];
-    await using history = await History.load(lineage, effects.scratch,
-      { warn, only: [path], onPart: (part) => withFiles.push(hasFiles(part)) });
+    await using history = await History.load(lineage, effects.scratch, { warn, only: [path],
+      expiryMs: search.expiryMs, onPart: (part) => withFiles.push(hasFiles(part)) });
     this.isComplete &&= history.isComplete;
 
     const past = await history.lookup(path);

@@ -175,7 +175,6 @@ export class Selection implements AsyncDisposable {
   }
 
   async select(paths: readonly Path[], isDeleted: IsDeleted): Promise<void> {
-    const { newest } = this;
     const found = await this.findInNewest(paths, isDeleted);
     if (this.recovery.atMs === undefined && found.missing.size > 0) await this.findEarlier(found);
 
@@ -196,9 +195,9 @@ export class Selection implements AsyncDisposable {
       }
     }
 
-    if (found.missing.size < paths.length) this.latest = newest.chain.head;
+    if (found.missing.size < paths.length) this.latest = this.newest.chain.head;
     if (this.latest === null) return;
-    this.chain = this.views.get(this.latest)?.chain ?? { ...newest.chain, head: this.latest };
+    this.chain = this.views.get(this.latest)?.chain ?? { ...this.newest.chain, head: this.latest };
   }
 
   /** Adds what users' restores have omitted from the named directories. Call it after `select`. */
@@ -332,6 +331,7 @@ export class Selection implements AsyncDisposable {
         missing.delete(path);
         this.omitsDeleted = true;
       } else if (await this.isAllowed(state)) {
+        this.recovery.doubts.checkLastState(state);
         states.set(path, { ...state, ...await this.preferPopulated(state) });
       }
     }
