@@ -20,6 +20,8 @@ import { encodeNames, itemAt, storedOf } from './item_text.js';
 import type { Recovery } from './recovery.js';
 import { namesOf } from './report.js';
 import type { Path, Source } from './selection.js';
+import type { Packed } from './shared_xattrs.js';
+import { SharedXattrs } from './shared_xattrs.js';
 import type { Item, Steps } from './steps.js';
 
 /** Sorted by path. All are added before the first read. */
@@ -63,17 +65,19 @@ interface Candidate {
   key: string;
   /** The depth of the nearest named path at or above it. */
   origin: number;
-  item: StoredItem;
+  item: Packed<StoredItem>;
 }
 
-export class MergedSteps {
+export class MergedSteps implements AsyncDisposable {
   private readonly candidates: Rows<[path: string, rank: string, origin: number], Candidate>;
   /** In the order of `Selection.steps`. */
-  private readonly items: Rows<[order: string], StoredItem>;
+  private readonly items: Rows<[order: string], Packed<StoredItem>>;
+  private readonly xattrs: SharedXattrs;
 
   constructor(recovery: Recovery) {
     this.candidates = recovery.newRows();
     this.items = recovery.newRows();
+    this.xattrs = new SharedXattrs(recovery.spill);
   }
 
   /** @param steps of one batch, from the root */
@@ -85,7 +89,8 @@ export class MergedSteps {
       const depth = names.length;
       const origin = origins[depth] = item.role === 'named' ? depth : origins[depth - 1] ?? 0;
       const key = encodeNames(names);
-      await this.candidates.add([key, rankOf(item), origin], { key, origin, item: storedOf(item) });
+      const packed = await this.xattrs.pack(storedOf(item));
+      await this.candidates.add([key, rankOf(item), origin], { key, origin, item: packed });
     }
   }
 
@@ -117,7 +122,7 @@ export class MergedSteps {
   async *steps(top: Path): Steps {
     const open: Item[] = [];
     for await (const stored of this.items.under()) {
-      const item = itemAt(stored);
+      const item = itemAt(await this.xattrs.unpack(stored));
       const depth = namesOf(item.place).length - top.length;
       if (depth <= 0) continue;
       while (open.length >= depth) yield { kind: 'leave', item: open.pop() as Item };
@@ -126,5 +131,9 @@ export class MergedSteps {
       yield { kind: isDirectory(item) ? 'enter' : 'leaf', item };
     }
     for (const item of open.reverse()) yield { kind: 'leave', item };
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.xattrs[Symbol.asyncDispose]();
   }
 }

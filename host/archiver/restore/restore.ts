@@ -344,7 +344,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     recovery, snapshot, losses,
     { ...o.mount, fs, overwrite: o.overwrite, sources: lost, substitutes });
   const sources = listed === undefined ? o.sources : lost;
-  const merged =
+  await using merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
   const report = new Report(recovery);
   const { removed, common } =

@@ -24,6 +24,8 @@ import { rethrowIfFatal } from './fatal_errors.js';
 import { ownerOnly } from './former_access.js';
 import type { Fetched, Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
+import type { Packed } from './shared_xattrs.js';
+import { SharedXattrs } from './shared_xattrs.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { TreeFile } from './tree.js';
 import type { ClosedLevel } from './tree_rules.js';
@@ -34,7 +36,7 @@ import type { Leaf, Versions } from './versions.js';
 const OPEN_FILES_MAX = 20_000;
 const SPARE_DESCRIPTORS = 512;
 
-type DeferredEntry = Entry & { nameId: string; isOwnerOnly: boolean };
+type DeferredEntry = Packed<Entry & { nameId: string; isOwnerOnly: boolean }>;
 
 /** One of the `count` segments of a file that are on tape. */
 interface Part {
@@ -69,6 +71,7 @@ export class TapeFiles implements AsyncDisposable {
   private readonly later: Rows<[], Later>;
   /** The inodes with several names, of which one is in `order`. */
   private readonly linked: SpillMap<true>;
+  private readonly xattrs: SharedXattrs;
   private readonly tapeCopyOf: TapeCopies;
   private readonly adding = new Gate(1);
   private readonly open = new Map<number, OpenFile>();
@@ -82,6 +85,7 @@ export class TapeFiles implements AsyncDisposable {
     this.order = new TapeOrder(recovery.fetchDeps(), recovery.spill);
     this.later = new Rows(recovery.spill);
     this.linked = new SpillMap(recovery.spill);
+    this.xattrs = new SharedXattrs(recovery.spill);
     this.tapeCopyOf = d.reader.tapeCopies();
   }
 
@@ -97,9 +101,9 @@ export class TapeFiles implements AsyncDisposable {
   /** @returns false if it has no data on tape */
   async addFile(level: ClosedLevel, leaf: Leaf): Promise<boolean> {
     const { id, name, nameId, nlink, newest, isOwnerOnly = false } = leaf;
-    const entry = { name, nameId, nlink, inode: newest, isOwnerOnly };
     const parts = await this.segmentsOnTape(leaf);
     if (parts.length === 0) return false;
+    const entry = await this.xattrs.pack({ name, nameId, nlink, inode: newest, isOwnerOnly });
     if (nlink > 1 && await this.linked.get(id)) {
       await this.addLater({ level, entry });
       return true;
@@ -139,11 +143,13 @@ export class TapeFiles implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const each of [this.order, this.later, this.linked]) await each[Symbol.asyncDispose]();
+    for (const each of [this.order, this.later, this.linked, this.xattrs]) {
+      await each[Symbol.asyncDispose]();
+    }
   }
 
   private async leafOf(entry: DeferredEntry): Promise<Leaf> {
-    const leaf = await this.d.versions.leafOf(entry);
+    const leaf = await this.d.versions.leafOf(await this.xattrs.unpack(entry));
     return entry.isOwnerOnly ? ownerOnly(leaf) : leaf;
   }
 

@@ -96,6 +96,8 @@ class InstantClock extends SimClock {
 export interface Options extends RecoveryOptions {
   /** Those in the policy. */
   targets?: string[];
+  /** They count as tapes. */
+  isSequential?: boolean;
   overwrite?: boolean;
   /** Replaces arguments of `restore`. */
   args?: Partial<RestoreOptions>;
@@ -263,8 +265,9 @@ export class Archive {
     return { ...result, leaves, volume };
   }
 
-  private static policy({ targets = ['near', 'far'] }: Options): string {
-    const specs = targets.map((name) => `${name}: {folder: /${name}, parallel: 1}`);
+  private static policy({ targets = ['near', 'far'], isSequential }: Options): string {
+    const kind = isSequential === true ? 'sequential: true, command' : 'folder';
+    const specs = targets.map((name) => `${name}: {${kind}: /${name}, parallel: 1}`);
     return `targets: {${specs.join(', ')}}\n`
       + `rules: [{match: "**/*.tmp", copies: []}, {copies: [${targets.join(', ')}]}]\n`;
   }

@@ -1,5 +1,6 @@
 /** Scratch space and calls grow with the catalogue, not with a product that a user can choose. */
 import t from 'tap';
+import { ArchiveFile } from '../../../host/api/file.js';
 import { OfflinePlan } from '../../../host/archiver/recovery/offline/plan.js';
 import { RebuildCheck } from '../../../host/archiver/recovery/rebuild_check.js';
 import type { Scratch } from '../../../host/env/scratch.js';
@@ -8,6 +9,7 @@ import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { snapshotOf } from '../catalogue/oracle.js';
 import { SIM_PLAN_EFFECTS } from '../forks/offline.js';
 import { ONE, Scene } from '../scene.js';
+import type { Options } from './archive.js';
 import { Archive, archived, file, xattr } from './archive.js';
 
 const XATTR_BYTES = 60_000;
@@ -35,14 +37,20 @@ t.test('a long line is not stored for each of its names', async (t) => {
   const [data] = await a.pack([a.near], 'data');
   a.part([line(2, DIR, [[1, 'd']]), archived(3, LINKS, data, { xattrs: XATTRS })]);
 
-  const check = async (what: string): Promise<void> => {
+  // The file system of the test may have no room for it.
+  const set = t.capture(ArchiveFile.prototype, 'setXattr',
+    (_name: string | Uint8Array, _value: string | Uint8Array) => Promise.resolve());
+  const check = async (what: string, paths = ['d'], more: Options = {}): Promise<void> => {
     const scratch = new CountingScratch();
-    const o = { effects: { scratch, tuning: { spillChars: 1000 } } };
-    const { report } = await a.restore('d', o);
+    const o = { ...more, effects: { scratch, tuning: { spillChars: 1000 } } };
+    const { report } = await a.restore(paths, o);
     t.equal(report.counts.hard_links, LINKS.length - 1, what);
+    t.ok(set().some(({ args }) => args[1].length === XATTR_BYTES), `${what}: the xattr is set`);
     t.ok(scratch.bytes < LINKS.length * XATTR_BYTES / 4, `${what}: ${scratch.bytes} bytes`);
   };
   await check('in the snapshot');
+  await check('in a long list', ['d', 'x', 'y'], { args: { batchPaths: 2 } });
+  await check('from tape', ['d'], { isSequential: true });
 
   const { leaves } = await a.rebuild();
   t.strictSame(leaves.get('d/link199')?.inode.xattrs.at(-1), XATTRS[0]);
