@@ -19,6 +19,7 @@ import { setProject } from './attributes.js';
 import { Destination } from './destination.js';
 import { unless } from './directory.js';
 import { compare, keep } from './existing_entry.js';
+import { NameCollisions } from './name_collisions.js';
 import { finish, linkOrReplace, makeOrReplace } from './new_entry.js';
 import type { Place } from './report.js';
 import { Problem, namesOf, placeOf } from './report.js';
@@ -43,6 +44,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   /** Wakes the walk when a task ends. */
   private onEnded: (() => void) | null = null;
   private readonly dest: Destination;
+  private collisions: NameCollisions | undefined;
   private isWalking = true;
   private fatal: { error: unknown } | null = null;
 
@@ -66,6 +68,10 @@ export class TreeWriter implements DirectoryCreator<Level> {
     // A walk can enter a directory again, as it does lost+found.
     for (const [level, task] of this.leaving) {
       if (level.parent === parent && level.place?.name === place.name) await task;
+    }
+    if (await this.collides(parent, entry.name)) {
+      this.dest.advance();
+      return null;
     }
     return await enterDirectory(this.dest, parent, place, entry);
   }
@@ -97,6 +103,10 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const limit = this.o.parallel + (this.o.batch?.parallel ?? 0);
     while (this.running.size >= limit) await this.anyEnded();
     this.throwIfFatal();
+    if (await this.collides(level, entry.name)) {
+      this.dest.advance(entry);
+      return;
+    }
     const task = this.track(level, this.handle(level, entry));
     // The next entry may be another name of this inode.
     if (entry.nlink > 1) await task;
@@ -131,6 +141,19 @@ export class TreeWriter implements DirectoryCreator<Level> {
   async drainAll(): Promise<void> {
     await Promise.all(this.running);
     this.throwIfFatal();
+  }
+
+  /** Reports a name that would replace another one of this walk. */
+  private async collides(level: Level, name: Buffer): Promise<boolean> {
+    if (this.o.overwrite === false || (this.dest.isScoutfs && level.ino !== null)) return false;
+    this.collisions ??= new NameCollisions(this.o.holdings.recovery.newMap());
+    try {
+      await this.collisions.check(level, name);
+      return false;
+    } catch (e) {
+      this.dest.failed({ parent: level.place, name: name.toString('latin1') }, e);
+      return true;
+    }
   }
 
   /** @param place gets the report of an error */

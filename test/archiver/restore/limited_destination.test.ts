@@ -47,6 +47,33 @@ async function withoutPermissions(t: Test, a: Archive): Promise<void> {
   });
 }
 
+/** Every name is stored in lower case. */
+function withoutCase(t: Test): void {
+  const directories = Directory.prototype as unknown as { pathOf(name: Buffer): Buffer };
+  t.capture(directories, 'pathOf', function (this: Directory, name: Buffer) {
+    return Buffer.from(`/proc/self/fd/${this.file.fd}/${name.toString().toLowerCase()}`);
+  });
+}
+
+t.test('names that differ only in case do not replace each other', async (t) => {
+  const a = new Archive(t);
+  const [upper, lower] = await a.pack([a.near], 'upper', 'lower');
+  a.part([archived(2, [[1, 'A']], upper), archived(3, [[1, 'a']], lower),
+    line(4, DIR, [[1, 'D']]), archived(5, [[4, 'f']], upper),
+    line(6, DIR, [[1, 'd']]), archived(7, [[6, 'f']], lower)]);
+
+  t.equal((await a.restore('/', { overwrite: true })).status, 0);
+  t.strictSame(a.files(), { A: 'upper', a: 'lower', 'D/f': 'upper', 'd/f': 'lower' });
+
+  withoutCase(t);
+  for (const keep of [false, true]) {
+    const restored = await a.restore('/', { overwrite: true, keep });
+    t.strictSame([restored.status, findings(restored)], [1, ['a exists', 'd exists']]);
+    t.strictSame([a.files(), fs.readdirSync(join(a.dir, 'to'))],
+      [{ a: 'upper', 'd/f': 'upper' }, ['a', 'd']]);
+  }
+});
+
 for (const hasNoReplace of [true, false]) {
   const how = `${hasNoReplace ? 'with' : 'without'} RENAME_NOREPLACE`;
 
