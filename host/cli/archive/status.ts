@@ -19,6 +19,8 @@ import { amountText, archiveCommand, unreleasableTexts, withArchive, withProgres
   from './session.js';
 import { LABEL_WIDTH, hasStalledFeed, verdictLines } from './status_verdict.js';
 
+type KeyNeed = NonNullable<TargetStatus['keys']>['needs'][number];
+
 const EXAMPLES_MAX = 100;
 const TEXT_COLUMNS = 87;
 const BRIEF_LABELS = ['owner', 'keep', 'data device', 'archived', 'no copy yet', 'target'];
@@ -112,14 +114,19 @@ export function exitStatusOf({ noData, failed, targets }: ArchiveStatus): 0 | 1 
   return noData.files > 0 || hasUnrecorded || isCutOff ? 1 : 0;
 }
 
+export function keyNeedText({ containers, catalogue, dumps = 0, recipients }: KeyNeed): string {
+  const objects = [...containers > 0 ? [counted(containers, 'container')] : [],
+    ...dumps > 0 ? [counted(dumps, 'dump')] : [], ...catalogue ? ['catalogue parts'] : []];
+  return `${recipients.join(' or ')} for ${objects.join(' and ')}`;
+}
+
 function targetLines(t: TargetStatus): [label: string, text: string][] {
   const failure = t.problems.find(({ kind }) => kind !== 'unavailable');
   return [
     ['target', `${t.name} (${t.kind}): ${
       failure?.kind ?? (t.missingCopies > 0 ? 'up, incomplete' : 'up')}`],
-    ...(t.keys?.needs ?? []).map(({ containers, catalogue, recipients }): [string, string] =>
-      ['keys', printable(`${t.name}: ${recipients.join(' or ')} for ${
-        counted(containers, 'container')}${catalogue ? ' and catalogue parts' : ''}`)]),
+    ...(t.keys?.needs ?? []).map((need): [string, string] =>
+      ['keys', printable(`${t.name}: ${keyNeedText(need)}`)]),
   ];
 }
 
