@@ -6,7 +6,11 @@
 import * as fs from 'node:fs';
 import { Directory, SourceComparison } from '../../archiver.js';
 import { limitHeap } from '../../env/heap.js';
+import { isBelow, mountOf, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath, quotedPath } from '../../env/os/path_bytes.js';
+import { readSafe } from '../../env/os/proc.js';
+import { pathOfFd } from '../../env/os/tree_calls.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import { printable } from '../../util/text.js';
@@ -19,6 +23,8 @@ import { FileArguments } from './files.js';
 import { amountText, withArchive, withProgress } from './session.js';
 
 const STALL_MS = 60_000;
+/** Their owners and modes come from the mount options. */
+const BUCKET_MOUNTS = ['fuse.rclone', 'fuse.s3fs', 'fuse.gcsfuse'];
 
 /** @returns a function for each tick, which warns after every minute without progress */
 function stallWarning(io: CommandIo): (path: Buffer | null, readBytes: number) => void {
@@ -38,6 +44,18 @@ function cannotOpen(path: Buffer): (e: unknown) => never {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot open ${quotedPath(path)}: ${strerror(errno)}`);
   };
+}
+
+/** An unmounted file system looks like an empty directory, and its files would not be compared. */
+function checkMounted(realSource: string): void {
+  const table = mountTable();
+  for (const { dir } of parseFstab(readSafe(FSTAB))) {
+    if (!dir.startsWith('/') || !isBelow(dir, realSource) || mountOn(dir, table) !== null) continue;
+    // mount(8) follows a symlink.
+    if (fs.existsSync(dir) && mountOn(fs.realpathSync(dir), table) !== null) continue;
+    throw errnoError('EINVAL', `${printable(dir)} of the source is not mounted, although ${FSTAB} `
+      + 'lists it: mount it, or remove its line');
+  }
 }
 
 export function runVerifySource(args: Args, io: CommandIo, sourceText: string): Promise<number> {
@@ -61,17 +79,32 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
     const warnIfStalled = stallWarning(io);
     await using source = await withProgress(io, () => { warnIfStalled(sourcePath, 0); },
       () => Directory.open(sourcePath).catch(cannotOpen(sourcePath)));
+    const realSource = fs.readlinkSync(pathOfFd(source.file.fd));
+    checkMounted(realSource);
+    const isBucket = BUCKET_MOUNTS.includes(mountOf(realSource, mountTable())?.type ?? '');
 
     const counts =
       { same: 0, differs: 0, changed: 0, missing: 0, unarchived: 0, exempt: 0, unreadable: 0 };
     const amount = { files: 0, bytes: 0 };
-    const comparison = new SourceComparison(ctx, dir, ({ path, outcome, reason, file }) => {
+    let attributes = 0;
+    const print = (outcome: string, path: Buffer, reason?: string): void => {
+      const line = `${outcome.padEnd(10)} ${quotedPath(path)}`;
+      io.out(reason === undefined ? line : `${line}: ${printable(reason)}`);
+      io.result({ outcome, ...bytesJson('path', path), reason: reason ?? null });
+    };
+    const comparison = new SourceComparison(ctx, dir, (entry) => {
+      const { path, outcome, reason, file } = entry;
       counts[outcome]++;
       if (outcome !== 'same') {
-        const line = `${outcome.padEnd(10)} ${quotedPath(path)}`;
-        io.out(reason === undefined ? line : `${line}: ${printable(reason)}`);
-        io.result({ outcome, ...bytesJson('path', path), reason: reason ?? null });
-      } else if (file !== undefined) {
+        print(outcome, path, reason);
+        return;
+      }
+
+      if (entry.hasOtherOwnerOrMode === true && !isBucket) {
+        attributes++;
+        print('attributes', path, 'it has another owner, group or mode');
+      }
+      if (file !== undefined) {
         amount.files++;
         amount.bytes += file.size;
       }
@@ -83,16 +116,18 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
     }, () => comparison.run(source, paceOutput), toolProgress(io));
 
     const { same, ...others } = counts;
-    const passed = problem === null && Object.values(others).every((count) => count === 0);
-    if (passed && amount.files === 0) {
+    const isArchived = problem === null && Object.values(others).every((count) => count === 0);
+    if (isArchived && amount.files === 0) {
       throw errnoError('ENOENT', `${quotedPath(sourcePath)} has no files; is it mounted?`);
     }
 
     io.out(`${same} same (${amountText(amount)}), ${
       Object.entries(others).map(([outcome, count]) => `${count} ${outcome}`).join(', ')}`);
     if (problem !== null) io.err(`scoutfs: archive verify: ${printable(problem)}`);
-    io.result({ passed, ...counts, ...amount, read_bytes: comparison.readBytes,
+    const passed = isArchived && attributes === 0;
+    io.result({ passed, ...counts, attributes, ...amount, read_bytes: comparison.readBytes,
       catalogue_error: problem });
-    return passed ? 0 : 1;
+    if (!isArchived) return 1;
+    return passed ? 0 : 4;
   }, { path: named.volumePath });
 }

@@ -17,7 +17,7 @@ import { nextData } from '../device/holes.js';
 import type { Task } from '../pipeline/task.js';
 import { pathOfFd } from './tree_calls.js';
 
-const { O_NOATIME, O_NOFOLLOW, O_RDONLY, S_IFMT } = fs.constants;
+const { O_NOATIME, O_NOFOLLOW, O_RDONLY, S_IFLNK, S_IFMT } = fs.constants;
 const READ_BYTES = 256 << 10;
 const PROGRESS_BYTES = 4 << 20;
 
@@ -37,6 +37,8 @@ export interface ExpectedRange {
 
 export interface ExpectedInode extends InVolume {
   mode: number;
+  uid: number;
+  gid: number;
   rdev: bigint;
   target: string | null;
   size: number;
@@ -56,7 +58,15 @@ export type Difference = 'inVolume' | 'unstable' | 'type' | 'target' | 'rdev' | 
   | 'bytesAndMtime' | 'wrongSize';
 
 /** `version` identifies the inode of an equal entry, and its last change. */
-export type Finding = { version: string } | { difference: Difference } | { errno: ErrnoName };
+export type Finding = { version: string; hasOtherOwnerOrMode: boolean } |
+  { difference: Difference } | { errno: ErrnoName };
+
+/** The mode of a symlink has no effect, and not every file system stores it. */
+export function hasOtherOwnerOrMode(stat: Record<'mode' | 'uid' | 'gid', bigint>,
+  { mode, uid, gid }: Pick<ExpectedInode, 'mode' | 'uid' | 'gid'>): boolean {
+  return Number(stat.uid) !== uid || Number(stat.gid) !== gid ||
+    (Number(stat.mode) !== mode && (mode & S_IFMT) !== S_IFLNK);
+}
 
 /** An NFS export of the volume has its own device number, but the same inode and ctime. */
 export function isInVolume(stat: InVolume, own: InVolume): boolean {
@@ -95,8 +105,9 @@ class EntryComparison {
       pathFd = fs.openSync(path, O_PATH | O_NOFOLLOW);
       const stat = fs.fstatSync(pathFd, { bigint: true });
       const difference = this.differenceOf(path, pathFd, stat, inode);
-      return difference === null ? { version: `${stat.dev} ${stat.ino} ${stat.ctimeNs}` }
-        : { difference };
+      if (difference !== null) return { difference };
+      return { version: `${stat.dev} ${stat.ino} ${stat.ctimeNs}`,
+        hasOtherOwnerOrMode: hasOtherOwnerOrMode(stat, inode) };
     } catch (e) {
       const { errno } = asScoutfsError(e);
       return errno === 'ENOENT' ? { difference: 'unstable' } : { errno };

@@ -25,7 +25,7 @@ const skip = skipWithoutFuse() || skipWithout('rsync');
 t.setTimeout(TIMEOUT_MS);
 
 const PASS = parseExamples(fs.readFileSync(join(repoDir, 'docs/migrate.md'), 'utf8')).steps
-  .find(({ shell }) => shell.startsWith('rsync'))?.shell ?? 'false';
+  .find(({ shell }) => shell.includes('rsync -a'))?.shell ?? 'false';
 
 t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.mounted(t);
@@ -44,8 +44,8 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
   const verify = (...options: string[]): Promise<Result> =>
     archive('verify', '--source', source, dir, ...options);
   const inSource = (script: string): string => sh(`set -e; ${script}`, source);
-  const pass = (): string =>
-    sh(`timeout -s KILL 300 ${PASS.replace('/mnt/archive/old', dir).replace('/srv/old', source)}`);
+  const pass = (from = source): string => sh(PASS.replace('rsync', 'timeout -s KILL 300 rsync')
+    .replace('/mnt/archive/old', dir).replaceAll('/srv/old', from));
   const containers = (): string[] => [...s3.objects.keys()].filter((key) => key.startsWith('p/c/'));
 
   fs.writeFileSync(rig.path('identity'), KEYS[0].identity, { mode: 0o600 });
@@ -89,6 +89,33 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     t.strictSame([...new Set(ops)], ['HeadObject']);
     t.hasStrict(tape.counters(), { loads: 0 });
     t.ok(rig.isOffline('old/film'));
+  });
+
+  await t.test("the page's pass refuses an empty source", (t) => {
+    fs.mkdirSync(rig.path('unmounted'));
+    t.throws(() => pass(rig.path('unmounted')));
+    t.ok(fs.existsSync(join(dir, 'film')));
+    t.end();
+  });
+
+  await t.test('another owner or mode is named, with status 4', async (t) => {
+    inSource('chown 12 film; chmod +t moved');
+    const { status, out } = await verify();
+    inSource('chown 0 film; chmod -t moved');
+    t.strictSame([status, out.match(/^attributes '.*'/gm)?.sort()],
+      [4, ["attributes 'film'", "attributes 'moved'", "attributes 'take'"]]);
+  });
+
+  await t.test('an unmounted file system below the source is refused', async (t) => {
+    const fstab = rig.path('fstab.cjs');
+    fs.writeFileSync(fstab, `const fs = require('node:fs');
+      const { readFileSync } = fs;
+      fs.readFileSync = (path, ...rest) => (path === '/etc/fstab'
+        ? Buffer.from('none ${source}/moved tmpfs defaults') : readFileSync(path, ...rest));
+      require('node:module').syncBuiltinESMExports();`);
+    const run = promisify(execFile)(process.execPath,
+      ['-r', fstab, rig.program, 'archive', 'verify', '--source', source, dir], { env: rig.env });
+    await t.rejects(run, { code: 2, stderr: /moved of the source is not mounted/ });
   });
 
   const fastClock = rig.path('fast_clock.cjs');

@@ -151,7 +151,9 @@ export class SourceComparison {
     const expected = { dirFd: parent.file.fd, name, inode: plan.inode };
     const finding = await compare({ path, expected }, plan.nlink);
 
-    if ('version' in finding) return plan.ifEqual;
+    if ('version' in finding) {
+      return { ...plan.ifEqual, hasOtherOwnerOrMode: finding.hasOtherOwnerOrMode };
+    }
     if ('errno' in finding) sourceError(errnoError(finding.errno));
     if (finding.difference === 'inVolume') throw sourceInVolume(path);
     return RESULTS[finding.difference];
@@ -171,14 +173,15 @@ export class SourceComparison {
     const row = await rows.get(ino);
     if (row === null) return null;
 
-    const { mode, rdev, mtimeNs, ctimeNs, nlink } = row.posix;
+    const { mode, uid, gid, rdev, mtimeNs, ctimeNs, nlink } = row.posix;
     const view = inspectRow(this.ctx, row);
     const { size } = view?.stat ?? row.posix;
     const [ifEqual, ranges] =
       row.posix.type === 'file' ? await this.planFile(view, size) : [SAME, null];
 
     const target = row.target?.toString('latin1') ?? null;
-    const inode = { dev: this.dir.dev, ino, ctimeNs, mode, rdev, target, size, mtimeNs, ranges };
+    const inode =
+      { dev: this.dir.dev, ino, ctimeNs, mode, uid, gid, rdev, target, size, mtimeNs, ranges };
     return { inode, nlink, ifEqual };
   }
 

@@ -118,7 +118,7 @@ export class SourceContents {
     const version = versionOf(await earlier?.catch(() => undefined));
     if (version !== null) {
       const [finding] = await this.run([withRanges(request, null)]);
-      if (versionOf(finding) === version) return { version };
+      if (versionOf(finding) === version) return finding as Finding;
     }
     return this.compareLarge(request);
   }

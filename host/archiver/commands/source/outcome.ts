@@ -19,6 +19,8 @@ export interface Result {
   reason?: string;
   /** Of a regular file that is `same`. An empty one has no record. */
   file?: { size: number; record: FileRecord | null };
+  /** Of an entry that is `same` otherwise. */
+  hasOtherOwnerOrMode?: boolean;
 }
 
 export interface SourceEntry extends Result {

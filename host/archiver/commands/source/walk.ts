@@ -9,7 +9,7 @@
  *     cannot look up a name by inode number
  */
 import { Filesystem } from '../../../api/filesystem.js';
-import { isInVolume } from '../../../env/os/entry_comparison.js';
+import { hasOtherOwnerOrMode, isInVolume } from '../../../env/os/entry_comparison.js';
 import { pathOfFd } from '../../../env/os/tree_calls.js';
 import type { Directory } from '../../restore/directory.js';
 import { unless } from '../../restore/directory.js';
@@ -139,7 +139,8 @@ export class SourceWalk implements AsyncDisposable {
 
     // A listing can skip an entry that is renamed meanwhile.
     const after = await source.file.inode().catch(sourceError);
-    return after.ctimeNs === before.ctimeNs ? SAME : CHANGED_IN_SOURCE;
+    if (after.ctimeNs !== before.ctimeNs) return CHANGED_IN_SOURCE;
+    return { ...SAME, hasOtherOwnerOrMode: hasOtherOwnerOrMode(after, own.posix) };
   }
 
   private async *listing({ file }: Directory, path: Buffer):
