@@ -49,8 +49,9 @@ async function withoutPermissions(t: Test, a: Archive): Promise<void> {
 
 /** Every name is stored in lower case. */
 function withoutCase(t: Test): void {
-  const directories = Directory.prototype as unknown as { pathOf(name: Buffer): Buffer };
-  t.capture(directories, 'pathOf', function (this: Directory, name: Buffer) {
+  const directories = Directory.prototype as unknown as
+    Pick<Directory, 'file'> & { pathOf(name: Buffer): Buffer };
+  t.capture(directories, 'pathOf', function (this: typeof directories, name: Buffer) {
     return Buffer.from(`/proc/self/fd/${this.file.fd}/${name.toString().toLowerCase()}`);
   });
 }
