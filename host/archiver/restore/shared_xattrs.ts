@@ -14,27 +14,30 @@ import type { Spill } from '../spill/spill_table.js';
 export type Packed<T> = T & { xattrsAt?: string };
 
 export class SharedXattrs implements AsyncDisposable {
-  private readonly lines: SharedLines<Xattr[]>;
+  /** Without scratch space, the entries keep their xattrs. */
+  private readonly lines: SharedLines<Xattr[]> | undefined;
   /** By the hash of the xattrs. */
   private readonly references: SpillMap<string>;
   private readonly adding = new Gate(1);
 
   constructor(spill: Spill) {
-    this.lines = new SharedLines(spill.scratch, (line) => decodeValue(line) as Xattr[]);
+    this.lines =
+      spill.scratch && new SharedLines(spill.scratch, (line) => decodeValue(line) as Xattr[]);
     this.references = new SpillMap(spill);
   }
 
   async pack<T extends { inode: InodeLine }>(entry: T): Promise<Packed<T>> {
+    const { lines } = this;
     const { xattrs } = entry.inode;
     const bytes = xattrs.reduce((sum, { name, value }) => sum + name.length + value.length, 0);
-    if (bytes <= REPEATED_CHARS_MAX) return entry;
+    if (lines === undefined || bytes <= REPEATED_CHARS_MAX) return entry;
 
     const line = encodeValue(xattrs);
     const key = hash('sha256', line);
     const xattrsAt = await this.adding.run(async () => {
       const known = await this.references.get(key);
       if (known !== undefined) return known;
-      const reference = await this.lines.add(line);
+      const reference = await lines.add(line);
       await this.references.set(key, reference);
       return reference;
     });
@@ -42,12 +45,12 @@ export class SharedXattrs implements AsyncDisposable {
   }
 
   async unpack<T extends { inode: InodeLine }>(packed: Packed<T>): Promise<T> {
-    if (packed.xattrsAt === undefined) return packed;
+    if (this.lines === undefined || packed.xattrsAt === undefined) return packed;
     return { ...packed, inode: { ...packed.inode, xattrs: await this.lines.get(packed.xattrsAt) } };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.references[Symbol.asyncDispose]();
-    await this.lines.close();
+    await this.lines?.close();
   }
 }
