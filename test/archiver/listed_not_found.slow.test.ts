@@ -1,5 +1,6 @@
 /** A container that a bucket lists, and answers 404 for, is replaced and is never given up. */
 import t from 'tap';
+import { STREAK_MAX } from '../../host/archiver/store/objects.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { ListedNotFoundError } from '../../host/archiver/targets/s3_errors.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
@@ -98,5 +99,6 @@ void t.test('a failure of the key service does not send every container to repai
   await verify(s);
 
   const copies = await s.with((ctx) => Array.fromAsync(copiesOn(ctx, ctx.targets.all, [])));
-  t.ok(copies.some(({ copy }) => copy.failing === undefined));
+  const marked = copies.filter(({ copy }) => copy.failing !== undefined);
+  t.strictSame([copies.length, marked.length], [20, STREAK_MAX]);
 });
