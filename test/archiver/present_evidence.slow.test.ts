@@ -5,6 +5,7 @@ import t from 'tap';
 import { copyNamed } from '../../host/archiver/agent/copy_named.js';
 import { releaseNow } from '../../host/archiver/agent/release_now.js';
 import { parsePartKey } from '../../host/archiver/catalogue/part.js';
+import { StateFiles } from '../../host/archiver/catalogue/state.js';
 import { whyNoObject } from '../../host/archiver/commands/release_check.js';
 import { Healer } from '../../host/archiver/keeper/heal.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
@@ -14,7 +15,7 @@ import type { FileView } from '../../host/archiver/store/inspect.js';
 import { inspect } from '../../host/archiver/store/inspect.js';
 import { verifyCatalogue, verifyCopies } from '../../host/archiver/store/verify.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
-import { MINUTE_MS } from '../../host/archiver/tuning.js';
+import { MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import type { MemoryTarget } from './memory_target.js';
@@ -43,6 +44,12 @@ function corruptParts(target: MemoryTarget): () => void {
 function failOn(target: MemoryTarget, fails: (op: string, key: string) => boolean): void {
   target.onStep = ({ op, key }) => {
     if (fails(op, key)) throw new TargetError('down', target.name, 'injected');
+  };
+}
+
+function denyReads(target: MemoryTarget, isDenied: (key: string) => boolean): void {
+  target.onStep = ({ op, key }) => {
+    if (op === 'get' && isDenied(key)) throw new TargetError('refused', target.name, 'denied');
   };
 }
 
@@ -121,6 +128,52 @@ void t.test('an agent reads a moved catalogue as soon as it can', async (t) => {
   failOn(s.near, () => false);
   await s.clock.advance(30 * MINUTE_MS);
   t.strictSame(s.offline('a'), ['a']);
+});
+
+void t.test('an unreadable part before the current base blocks no release', async (t) => {
+  for (const fault of ['denied', 'corrupt']) {
+    const policy = TWO.replace('[near, far]', '[near]');
+    const s = await copied(policy);
+    const old = [...s.near.objects.keys()].filter(isPart);
+    await s.with(async (ctx) => {
+      await using files = await StateFiles.open(ctx.volume);
+      await files.update(({ next }) => ({ tally: null, scan: { from: next, ino: 1 } }));
+    });
+    await s.once();
+    await s.setPolicy(moved(policy) + ON_DEMAND);
+    failOn(s.far, () => true);
+    if (fault === 'corrupt') for (const key of old) s.near.corrupt(key, 60);
+    else denyReads(s.near, (key) => old.includes(key));
+
+    await s.with((ctx) => verifyCatalogue(ctx));
+    t.match(await problems(s), /near has moved.* unreadable or corrupt/, fault);
+    t.strictSame([await release(s), s.offline('a')], ['', ['a']], fault);
+  }
+});
+
+void t.test('an agent backs off from a moved catalogue, and repeats no audit', async (t) => {
+  const s = await copied(ONE);
+  await s.setPolicy(moved(ONE) + ON_DEMAND);
+  const [first] = [...s.near.objects.keys()].filter(isPart);
+  let reads = 0;
+  denyReads(s.near, (key) => key === first && ++reads > 0);
+  s.agent();
+  await s.clock.advance(70 * MINUTE_MS);
+  const auditMs = async (): Promise<unknown> =>
+    (await s.with((ctx) => ctx.state.get(STATE.audit)))?.at;
+  const before = await auditMs();
+  reads = 0;
+  await s.clock.advance(40 * MINUTE_MS);
+  t.match(await problems(s), /catalogue .*not been read/);
+  t.strictSame([reads, await auditMs()], [0, before]);
+});
+
+void t.test('copy waits for a slow target that already has the file', async (t) => {
+  for (const [slowOp, bytes] of [['list', 5000], ['list', 0], ['stat', 5000]] as const) {
+    const s = await copied(TWO, bytes);
+    s.far.onStep = ({ op }) => (op === slowOp ? s.clock.sleep(15 * SECOND_MS) : undefined);
+    t.equal(await copy(s), '', `${slowOp}, ${bytes} bytes`);
+  }
 });
 
 void t.test('a move and its reversal are read too', async (t) => {

@@ -4,6 +4,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { printable } from '../../util/text.js';
+import type { Survey } from '../catalogue/catalogue.js';
 import { catalogueNow } from '../copy/catalogue_now.js';
 import { copyNow } from '../copy/copy_now.js';
 import type { Healer } from '../keeper/heal.js';
@@ -34,29 +35,49 @@ type Check = Copied | 'exempt' | 'deleted'
 class EarlierCopies {
   hasBad = false;
   private readonly startMs: number;
-  private readonly probes = new Map<bigint, Promise<string[]>>();
+  private readonly probes = new Map<string, Promise<string[]>>();
+  private readonly replies = new Map<string, Promise<boolean>>();
 
   constructor(private readonly ctx: Context) {
     this.startMs = ctx.now();
   }
 
-  /** @returns the targets that could not show their copy */
-  async probe(record: FileRecord | null, ledgers: LedgerCache): Promise<Set<string>> {
+  /**
+   * @param needed the targets of the file's rule, whose late replies are worth the wait
+   * @returns the targets that could not show their copy
+   */
+  async probe(record: FileRecord | null, needed: readonly string[], ledgers: LedgerCache):
+  Promise<Set<string>> {
     const unreachable = new Set<string>();
     for (const { container: id } of record?.segments ?? []) {
-      const probe = this.probes.get(id) ?? this.probeContainer(id, ledgers);
-      this.probes.set(id, probe);
+      const key = [id, ...needed].join(' ');
+      const probe = this.probes.get(key) ?? this.probeContainer(id, needed, ledgers);
+      this.probes.set(key, probe);
       for (const name of await probe) unreachable.add(name);
     }
     return unreachable;
   }
 
-  private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<string[]> {
+  /** Waits for a slow target, once for each command. */
+  private repliesLate(name: string): Promise<boolean> {
+    const target = this.ctx.targets.get(name);
+    const reply = this.replies.get(name) ?? target.require().then(() => target.probe('read'));
+    this.replies.set(name, reply);
+    return reply;
+  }
+
+  private async probeContainer(id: bigint, needed: readonly string[], ledgers: LedgerCache):
+  Promise<string[]> {
     const unreachable: string[] = [];
     for (const copy of (await ledgers.get(id))?.copies.filter(countsForPolicy) ?? []) {
       if (copy.written > this.startMs) continue;
 
-      const health = await probeCopy(this.ctx, id, copy, { needsKey: false });
+      let health = await probeCopy(this.ctx, id, copy, { needsKey: false });
+      const mayBeSlow =
+        health === 'unreachable' && copy.failing === undefined && needed.includes(copy.target);
+      if (mayBeSlow && await this.repliesLate(copy.target)) {
+        health = await probeCopy(this.ctx, id, copy, { needsKey: false });
+      }
       // The caller reads a copy again that has failed its last read.
       if (health === 'unreachable' && copy.failing === undefined) unreachable.push(copy.target);
       if (health !== 'bad') continue;
@@ -96,7 +117,7 @@ async function check(ctx: Context, read: Read, ledgers: LedgerCache, earlier: Ea
     if (view.stat.size === 0) {
       return copied.metaSeq > unscannedSeq ? copied : await touched(ctx, view.ino, copied);
     }
-    const unreachable = await earlier.probe(view.record, ledgers);
+    const unreachable = await earlier.probe(view.record, copied.targets, ledgers);
     const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
     if (failingIn !== undefined) {
       return { lacking: view.record?.segments.map(({ container }) => container) ?? [],
@@ -170,6 +191,11 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
   return exempt;
 }
 
+/** The survey has only the last known state of a target that it could not list. */
+function unlistedTargets(survey: Survey, names: readonly string[]): string[] {
+  return names.filter((name) => survey.targets.get(name)?.base === 0);
+}
+
 async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: ReadonlyMap<F, Copied>,
   onFailure: (file: F, reason: string) => void): Promise<void> {
   const { catalogue } = ctx;
@@ -178,15 +204,14 @@ async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: Rea
     await catalogueNow(ctx);
     const first = await catalogue.survey();
     const names = new Set([...copied].flatMap(([{ ino }, { targets, metaSeq }]) =>
-      laggingTargets(first, targets, ino, metaSeq)));
+      [...laggingTargets(first, targets, ino, metaSeq), ...unlistedTargets(first, targets)]));
     for (const name of names) await ctx.targets.get(name).require();
     const repair =
       names.size === 0 ? null : await catalogue.maintain({ keepMs: null, isForRelease: true });
     const second = repair === null ? first : await catalogue.survey();
     for (const [file, { targets, metaSeq }] of copied) {
       const behind = laggingTargets(second, targets, file.ino, metaSeq);
-      // The survey has only the last known state of a target that it could not list.
-      const unlisted = targets.find((name) => second.targets.get(name)?.base === 0);
+      const [unlisted] = unlistedTargets(second, targets);
       if (behind.length > 0) {
         onFailure(file, `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
           repair?.errors[0] ?? "see 'scoutfs archive status'"}`);

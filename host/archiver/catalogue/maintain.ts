@@ -52,7 +52,10 @@ export interface MaintainOptions {
   isRoutine?: boolean;
   /** Finds the parts that live files still need. Without it, none are deleted. */
   neededParts?: () => Promise<ReadonlySet<number>>;
-  /** A target is left with a part that is not known to be intact, or is corrupt on all targets. */
+  /**
+   * A target is left with a part that is not known to be intact. `lost`: no release can depend on
+   * it, because it is corrupt on all targets or precedes the current base.
+   */
   onDoubt?: (target: string, kind: 'unread' | 'lost') => void;
   /** Runs before each part, with its number. */
   progress?: (done: number, total: number, next: number) => Promise<void>;
@@ -154,7 +157,9 @@ export class Maintenance {
     const { d, result, listing: { state, store } } = this;
     // An interrupted upload can leave a truncated object, which nothing needs.
     const isNeeded = entry?.confirmed === true || part.id === state.head;
-    const doubt = isNeeded || (entry !== null && isExpected(entry)) ? onDoubt : undefined;
+    const isOld = part.number < (firstNeeded(state) ?? 0);
+    const doubt: typeof onDoubt = isNeeded || (entry !== null && isExpected(entry))
+      ? (name, kind) => { onDoubt?.(name, isOld ? 'lost' : kind); } : undefined;
     let good: Part | null = null;
     let cold: Replica | undefined;
     let isCertain = store.unreachable.length === 0;

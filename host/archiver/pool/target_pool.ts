@@ -366,7 +366,7 @@ export class PooledTarget {
     this.isRequired = true;
     const { clock, guard } = this;
     const endMs = clock.monotonicMs() + this.stallMsOf('marker');
-    while (guard.isSilent && clock.monotonicMs() < endMs) {
+    while ((guard.isSilent || guard.isOpen('stat')) && clock.monotonicMs() < endMs) {
       await clock.sleep(SILENCE_POLL_MS);
     }
   }

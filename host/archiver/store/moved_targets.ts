@@ -37,7 +37,7 @@ export async function readMovedCatalogues({ state, targets }: Context): Promise<
   return moved;
 }
 
-/** Their targets. A catalogue that was found corrupt is not among them: a new base replaces it. */
+/** Their targets. A catalogue is not among them if a later base replaces its bad parts. */
 export async function unreadCatalogues(ctx: Context): Promise<string[]> {
   const moved = await readMovedCatalogues(ctx);
   return [...moved].filter(([, { isCorrupt }]) => !isCorrupt).map(([name]) => name);

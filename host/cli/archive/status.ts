@@ -27,8 +27,8 @@ const BRIEF_LABELS = ['owner', 'keep', 'data device', 'archived', 'no copy yet',
 const MOVED_CATALOGUE = {
   unread: 'its catalogue has not been read: keep the old storage until the agents or '
     + "'scoutfs archive verify' have read it",
-  corrupt: 'parts of its catalogue are corrupt: keep the old storage, copy the parts below n/ from '
-    + "there again, and run 'scoutfs archive verify'",
+  corrupt: 'parts of its catalogue are unreadable or corrupt: keep the old storage, copy the '
+    + "parts below n/ from there again, and run 'scoutfs archive verify'",
 };
 
 const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
