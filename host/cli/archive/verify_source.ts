@@ -4,10 +4,11 @@
  * to find objects that are corrupt at the right size.
  */
 import * as fs from 'node:fs';
+import { basename, dirname, join } from 'node:path';
 import { Directory, SourceComparison } from '../../archiver.js';
 import { limitHeap } from '../../env/heap.js';
 import { isBelow, mountOf, mountOn, mountTable } from '../../env/os/mount_table.js';
-import { encodePath, quotedPath } from '../../env/os/path_bytes.js';
+import { encodePath, quotedPath, realPath } from '../../env/os/path_bytes.js';
 import { readSafe } from '../../env/os/proc.js';
 import { pathOfFd } from '../../env/os/tree_calls.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
@@ -46,15 +47,28 @@ function cannotOpen(path: Buffer): (e: unknown) => never {
   };
 }
 
+/** Follows symlinks, as mount(8) does, as far as the path exists. */
+function resolved(path: string): string {
+  try {
+    return realPath(path);
+  } catch {
+    return path === dirname(path) ? path : join(resolved(dirname(path)), basename(path));
+  }
+}
+
 /** An unmounted file system looks like an empty directory, and its files would not be compared. */
-function checkMounted(realSource: string): void {
+function checkMounted(io: CommandIo, realSource: string): void {
   const table = mountTable();
-  for (const { dir } of parseFstab(readSafe(FSTAB))) {
-    if (!dir.startsWith('/') || !isBelow(dir, realSource) || mountOn(dir, table) !== null) continue;
-    // mount(8) follows a symlink.
-    if (fs.existsSync(dir) && mountOn(fs.realpathSync(dir), table) !== null) continue;
-    throw errnoError('EINVAL', `${printable(dir)} of the source is not mounted, although ${FSTAB} `
-      + 'lists it: mount it, or remove its line');
+  for (const { dir, options } of parseFstab(readSafe(FSTAB))) {
+    if (!dir.startsWith('/') || mountOn(dir, table) !== null) continue;
+    const realDir = resolved(dir);
+    if (!isBelow(realDir, realSource) || mountOn(realDir, table) !== null) continue;
+
+    const problem = `${printable(dir)} of the source is not mounted, although ${FSTAB} lists it`;
+    if (!options.includes('noauto')) {
+      throw errnoError('EINVAL', `${problem}: mount it, or remove its line`);
+    }
+    io.err(`warning: ${problem} with noauto: its files are not compared`);
   }
 }
 
@@ -80,7 +94,7 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
     await using source = await withProgress(io, () => { warnIfStalled(sourcePath, 0); },
       () => Directory.open(sourcePath).catch(cannotOpen(sourcePath)));
     const realSource = fs.readlinkSync(pathOfFd(source.file.fd));
-    checkMounted(realSource);
+    checkMounted(io, realSource);
     const isBucket = BUCKET_MOUNTS.includes(mountOf(realSource, mountTable())?.type ?? '');
 
     const counts =

@@ -111,11 +111,19 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     fs.writeFileSync(fstab, `const fs = require('node:fs');
       const { readFileSync } = fs;
       fs.readFileSync = (path, ...rest) => (path === '/etc/fstab'
-        ? Buffer.from('none ${source}/moved tmpfs defaults') : readFileSync(path, ...rest));
+        ? Buffer.from(process.env.FSTAB_LINE) : readFileSync(path, ...rest));
       require('node:module').syncBuiltinESMExports();`);
-    const run = promisify(execFile)(process.execPath,
-      ['-r', fstab, rig.program, 'archive', 'verify', '--source', source, dir], { env: rig.env });
-    await t.rejects(run, { code: 2, stderr: /moved of the source is not mounted/ });
+    const run = (mountPoint: string, options: string): Promise<{ stderr: string }> =>
+      promisify(execFile)(process.execPath,
+        ['-r', fstab, rig.program, 'archive', 'verify', '--source', source, dir],
+        { env: { ...rig.env, FSTAB_LINE: `none ${mountPoint} tmpfs ${options}` } });
+    const link = rig.path('link');
+    fs.symlinkSync(source, link);
+    for (const mountPoint of [`${source}/moved`, `${link}/moved`, `${link}/absent/moved`]) {
+      await t.rejects(run(mountPoint, 'defaults'),
+        { code: 2, stderr: /moved of the source is not mounted/ });
+    }
+    t.match((await run(`${source}/moved`, 'ro,noauto')).stderr, /warning: .*moved .* not mounted/);
   });
 
   const fastClock = rig.path('fast_clock.cjs');
@@ -178,7 +186,7 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
   });
 
   await t.test('a comparison that proves nothing cannot run', async (t) => {
-    fs.mkdirSync(rig.path('unmounted'));
+    fs.mkdirSync(rig.path('unmounted'), { recursive: true });
     fs.mkdirSync(rig.file('other'));
     const refusals: [args: string[], RegExp][] = [
       [[rig.path('unmounted'), dir], /has no files; is it mounted/],
