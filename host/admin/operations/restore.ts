@@ -3,11 +3,11 @@
  * `archiver/restore/restore.ts`.
  */
 import type {
-  Effects, ListedLoss, Policy, RecoveryOptions, RestoreOptions, Restored, Volume,
+  Effects, ListedLoss, Policy, RecoveryOptions, RestoreOptions, Restored,
 } from '../../archiver.js';
 import {
-  AgentWatch, Context, DEFAULT_TUNING, Recovery, State, StateFiles, missingDrives, numberOfId,
-  parsePolicy, restore, restoreRules, unless, withDrives,
+  AgentWatch, Context, DEFAULT_TUNING, Recovery, State, missingDrives, parsePolicy, readKnownParts,
+  restore, restoreRules, withDrives,
 } from '../../archiver.js';
 import type { CatalogueFacts } from './catalogue_facts.js';
 import { catalogueFacts } from './catalogue_facts.js';
@@ -32,24 +32,18 @@ export async function storedPolicy(state: State): Promise<Policy> {
   return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
 }
 
-/** The number of the newest catalogue part that the volume has written. */
-async function writtenPart(volume: Volume): Promise<number | null> {
-  await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  const state = files && await unless(files.read(), 'EUCLEAN');
-  return state?.head == null ? null : numberOfId(state.head);
-}
-
 /** Opens the targets of the volume. It needs only its id and policy, not the other state. */
 export async function withStoredTargets<T>(host: ArchiveHost, options: RecoveryOptions,
   use: (recovery: Recovery, written: number | null) => Promise<T>): Promise<T> {
   await using state = await State.open(host.volume);
-  // Before the listing, which then has this part unless its target is unreachable.
-  const written = await writtenPart(host.volume);
+  // Before the listing, which then has the newest part unless its target is unreachable.
+  const known = await readKnownParts(host.volume);
 
   const policy = await storedPolicy(state);
   const { id } = await state.archiveId();
-  await using recovery = await Recovery.open(host.recoveryEffects(), policy, id, options);
-  return await use(recovery, written);
+  await using recovery =
+    await Recovery.open(host.recoveryEffects(), policy, id, { ...options, known });
+  return await use(recovery, known.written);
 }
 
 async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,

@@ -20,6 +20,7 @@ import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
+import type { Expiry, OrderedPart } from './history_losses.js';
 import { HistoryLosses } from './history_losses.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
@@ -55,8 +56,8 @@ interface LoadOptions extends SearchOptions {
   only?: readonly Path[];
   /** Gets each of `parts`, which saves the caller a second read. */
   onPart?: (contents: PartContents) => void;
-  /** The time at which `keep` begins. Without it, every missing part counts as expired. */
-  expiryMs?: number;
+  /** Without it, every missing part counts as expired, and every unreadable one as lost. */
+  expiry?: Expiry;
 }
 
 /** Indexes in `parts`; `to` is exclusive. */
@@ -485,10 +486,9 @@ export class History implements AsyncDisposable {
   }
 
   private async readParts(lineage: Lineage, byInode: Sorter): Promise<void> {
+    const unreadable: OrderedPart[] = [];
     const parts = replay(lineage, { ...this.o, order: 'oldestFirst',
-      onUnreadable: ({ listed }) => {
-        this.losses.add({ part: listed.number, order: byInode.count });
-      } });
+      onUnreadable: ({ listed }) => { unreadable.push({ part: listed, order: byInode.count }); } });
     const read = [];
     const indexes = new Map<string, number>();
     const accepts = this.names && filterOf(this.names);
@@ -514,8 +514,12 @@ export class History implements AsyncDisposable {
         if (byInode.add(text)) await byInode.spill();
       }
     }
-    const { expiryMs } = this.o;
-    if (expiryMs !== undefined) this.losses.addMissing(lineage.store.parts, read, expiryMs);
+    const { expiry } = this.o;
+    this.losses.addUnreadable(unreadable, read, expiry);
+    const missing = expiry && await this.losses.addMissing(lineage.store.parts, read, expiry);
+    if (missing === undefined) return;
+    this.o.warn(`catalogue part ${missing} has expired under a shorter 'keep', or is lost; `
+      + 'versions from its time may be missing');
   }
 
   /** As in `readChain`, the part before a missing one takes its place. */

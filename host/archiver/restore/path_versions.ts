@@ -96,7 +96,7 @@ class Lister {
     const lineage = Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part));
     const withFiles: boolean[] = [];
     await using history = await History.load(lineage, effects.scratch, { warn, only: [path],
-      expiryMs: search.expiryMs, onPart: (part) => withFiles.push(hasFiles(part)) });
+      expiry: search.expiry, onPart: (part) => withFiles.push(hasFiles(part)) });
     this.isComplete &&= history.isComplete;
 
     const past = await history.lookup(path);

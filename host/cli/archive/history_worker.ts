@@ -205,7 +205,7 @@ async function run(env: Env, job: Job, client: Client, log: (line: string) => vo
     remote: { fileSystem: remoteFileSystem(client, peer.uid), path: request.mountPath, subtree } };
   await using recovery = await Recovery.open(effectsFor(io, client),
     await storedPolicy(state), (await state.archiveId()).id,
-    { atMs, onlyConsistent: args.flag('consistent'), forUser: { access, log } });
+    { atMs, onlyConsistent: args.flag('consistent'), known, forUser: { access, log } });
 
   let totals = '';
   const status = await command(args, io, recovery, sources, mount, ({ report: { counts } }) => {

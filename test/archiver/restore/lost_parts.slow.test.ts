@@ -1,6 +1,7 @@
 /** A deleted file does not count as restored if a lost part can have a later version of it. */
 import t from 'tap';
 import type { Test } from 'tap';
+import type { KnownParts } from '../../../host/archiver/restore/user/known_parts.js';
 import { DIR, FILE, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, file, recordOf } from './archive.js';
 
@@ -30,9 +31,14 @@ function remove(a: Archive, part: number): void {
   for (const target of [a.near, a.far]) target.objects.delete(keyOf(part));
 }
 
-async function check(t: Test, a: Archive, contents: string, status: number): Promise<void> {
+/** Of a volume that has expired the parts below `floor`. */
+const volumeWith = (floor: number): KnownParts => ({ written: 5, last: 5, floor,
+  entry: () => Promise.resolve({ ids: [], timeMs: 0, size: 1, confirmed: true }) });
+
+async function check(t: Test, a: Archive, contents: string, status: number, known?: KnownParts):
+Promise<void> {
   for (const paths of ['a/f', ['a/f', 'a/f']]) {
-    const restored = await a.restore(paths, { args: { batchPaths: 1 } });
+    const restored = await a.restore(paths, { args: { batchPaths: 1 }, ...known && { known } });
     t.strictSame([Object.values(a.files()), restored.status], [[contents], status]);
     t.equal(/part 2 .* later version/.test(a.err), status === 1, a.err);
   }
@@ -47,12 +53,37 @@ t.test('a corrupt part', async (t) => {
 t.test('a missing part, until it can have expired', async (t) => {
   const a = await deletedFile(t);
   remove(a, 2);
-  await check(t, a, 'old', 1);
-  t.notOk((await a.versions('a/f')).isComplete);
+  const known = volumeWith(1);
+  await check(t, a, 'old', 1, known);
+  t.notOk((await a.versions('a/f', { known })).isComplete);
 
   setTime(t, a, 10 * YEAR_MS);
+  await check(t, a, 'old', 0, known);
+  t.ok((await a.versions('a/f', { known })).isComplete);
+});
+
+t.test('a part that has expired under a shorter keep', async (t) => {
+  const a = await deletedFile(t);
+  remove(a, 2);
+  await check(t, a, 'old', 0, volumeWith(5));
+  t.notMatch(a.err, /part 2/);
+  t.ok((await a.versions('a/f', { known: volumeWith(5) })).isComplete);
+
   await check(t, a, 'old', 0);
+  t.match(a.err, /warning: catalogue part 2 has expired .* or is lost/, 'without a volume');
   t.ok((await a.versions('a/f')).isComplete);
+});
+
+t.test('a corrupt part that the chain bypasses, unless a part descends from it', async (t) => {
+  for (const [previous, status] of [[7, 0], [6, 1]] as const) {
+    const a = await deletedFile(t);
+    a.part([], { base: 5 });
+    a.part([], { base: 5, previous: 5 });
+    a.part([], { base: 5, previous });
+    a.part([line(2, DIR, [[1, 'a']])], { base: 9 });
+    for (const target of [a.near, a.far]) target.corrupt(keyOf(6), 30);
+    t.equal((await a.restore('a/f')).status, status, a.err);
+  }
 });
 
 t.test('an invalid line of the file, or of one that has replaced it', async (t) => {

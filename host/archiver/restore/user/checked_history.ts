@@ -10,7 +10,7 @@
  *   - the result depends on no path, so reporting it reveals nothing about hidden files
  */
 import { errnoError } from '../../../observe/errors.js';
-import { lowerBound } from '../../../util/lower_bound.js';
+import { bypassTest } from '../../catalogue/bypassed.js';
 import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import type { Lineage } from '../../catalogue/lineage.js';
 import { numberOfId } from '../../catalogue/part.js';
@@ -32,19 +32,14 @@ interface Link {
 
 /** Finds the numbers of the corrupt and missing parts that may hide a change, in one numbering. */
 class Gaps {
-  /** For each link, the oldest predecessor of it and of all later ones. */
-  private readonly oldestPrevious: number[];
+  private readonly isBypassed: (number: number) => boolean;
   /** The gaps from which a part descends that is not bypassed. */
   private readonly ancestors: Set<number>;
 
-  constructor(private readonly store: PartStore, private readonly links: readonly Link[],
+  constructor(private readonly store: PartStore, links: readonly Link[],
     private readonly known: KnownParts) {
-    let oldest = Infinity;
-    this.oldestPrevious = links.toReversed().map(({ previous }) => {
-      oldest = Math.min(oldest, previous ?? Infinity);
-      return oldest;
-    }).reverse();
-
+    this.isBypassed =
+      bypassTest(links.map(({ listed: { number }, previous }) => ({ number, previous })));
     const regular = links.filter(({ listed }) => !this.isBypassed(listed.number));
     this.ancestors = new Set(regular.map(({ gap }) => gap));
   }
@@ -101,12 +96,6 @@ class Gaps {
   private async lacksConfirmed(number: number): Promise<boolean> {
     const entry = await this.known.entry(number);
     return entry?.confirmed === true && this.store.find(entry.ids[0] ?? '') === undefined;
-  }
-
-  /** Whether a later part continues an earlier one, as after an interim part or a failed upload. */
-  private isBypassed(number: number): boolean {
-    const later = lowerBound(this.links, ({ listed }) => listed.number <= number);
-    return (this.oldestPrevious[later] ?? Infinity) < number;
   }
 }
 
