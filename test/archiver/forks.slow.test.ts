@@ -7,8 +7,10 @@ import { QUARANTINE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { nightly } from '../lib/mounted.js';
 import { SEEDED, seedRange } from '../lib/seeds.js';
 import { Explorer } from './forks/explore.js';
-import { isOnDevice, restored } from './forks/observe.js';
-import { START_NAMES, VARIANT_NAMES } from './forks/starts.js';
+import { isOnDevice } from './forks/observe.js';
+import { checkCommand } from './forks/oracle.js';
+import { beginRecovery, continueRecovery } from './forks/recover.js';
+import { START_NAMES, VARIANT_NAMES, startWorld } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
 import type { World } from './forks/world.js';
 import { userFiles } from './sim/history.js';
@@ -187,16 +189,13 @@ void t.test('a roll-forward with gaps keeps both names of a renamed file', async
   t.equal(mount.find('final').ino, mount.find('draft').ino);
 });
 
-void t.test('the originals of an unverified file stay deleted, and can be restored', async (t) => {
+void t.test('the originals of a file in the quarantine return', async (t) => {
   const explorer = newExplorer();
   const world = await explorer.runSequence('repacked', ['dump', 'rollback-data', 'recover-meta']);
 
   t.strictSame(explorer.findings.lines(), []);
   t.equal(world.status, 4);
-  t.notOk(world.volume.tree.has('lab/run/results'));
-
-  const { tree } = await restored(world, world.past.atMs);
-  t.equal(tree.get('lab/run/results'), 'lab-run-results.1');
+  t.equal(world.volume.tree.get('lab/run/results'), 'lab-run-results.1');
 });
 
 void t.test('a dump keeps its unarchived change until the archive has a newer state', async (t) => {
@@ -213,22 +212,31 @@ void t.test('a dump keeps its unarchived change until the archive has a newer st
   t.equal(await modeAfter('change,dump,rollback-both,recover,recover-both'), 0o755);
 });
 
+/** `recover --keep-unverified` without a metadata device and a target, which then returns. */
+async function withUnverified(start: string, trace?: (line: string) => void): Promise<World> {
+  const world = (await startWorld(start, trace)).next();
+  await beginRecovery(world, { lost: 'meta', rollback: 'catch-up', keepsUnverified: true });
+  await checkCommand(world, await continueRecovery(world), true);
+
+  const next = world.next();
+  next.regainTargets();
+  return next.next();
+}
+
 for (const step of ['adopt', 'roll-forward', 'recover']) {
   void t.test(`${step} checks an unverified file whose record it restores`, async (t) => {
-    const explorer = newExplorer();
-    const before = await explorer.runSequence('late-records', ['recover-meta']);
-    const after = await explorer.runSequence('late-records', ['recover-meta', 'regain', step]);
+    const world = await withUnverified('late-records');
+    t.equal(world.volume.tree.get('scratch'), 'thesis.1');
+    await STEPS[step]?.run(world);
 
-    t.strictSame(explorer.findings.lines(), []);
-    t.equal(before.volume.tree.get('scratch'), 'thesis.1');
-    t.equal(after.volume.tree.get('scratch'), 'scratch.1');
-    t.ok(isOnDevice(after, 'accounts.3'), 'a later write without a copy is kept');
+    t.strictSame(world.violations, []);
+    t.equal(world.volume.tree.get('scratch'), 'scratch.1');
+    t.ok(isOnDevice(world, 'accounts.3'), 'a later write without a copy is kept');
   });
 }
 
 void t.test("a file's own link in the quarantine is no copy of its blocks", async (t) => {
-  const before = await newExplorer().runSequence('late-records', ['recover-meta', 'regain']);
-  const world = before.next();
+  const world = await withUnverified('late-records');
 
   // A roll-forward that is killed before it replaces the file leaves this link.
   world.mount.link('accounts', `${QUARANTINE_DIR}/${world.mount.find('accounts').ino}`);
@@ -241,9 +249,7 @@ void t.test("a file's own link in the quarantine is no copy of its blocks", asyn
 
 void t.test('a roll-forward says that it keeps a file because it is unverified', async (t) => {
   const lines: string[] = [];
-  const explorer =
-    new Explorer({ starts: [], steps: [], kills: 0, trace: (line) => { lines.push(line); } });
-  await explorer.runSequence('lagging', ['recover-meta', 'regain', 'recover']);
+  await STEPS['recover']?.run(await withUnverified('lagging', (line) => { lines.push(line); }));
 
   t.match(lines.filter((line) => line.includes('kept, because')), [/accounts: .* is unverified/]);
 });

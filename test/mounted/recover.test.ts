@@ -51,9 +51,13 @@ rules: [{match: "a/**", copies: []}, {copies: [near]}]' >policy
     is_lossless 21 $NEW --no-dump
     is_lossless 22 --meta /dev/meta --data /dev/newdata
 
-    # These files stay, and nothing shows whether they have their own data.
-    recover 4 $KIT --meta /dev/newmeta --data /dev/data $DIR; says "may hold another file's data"
-    reports '^loss: a/3: its blocks may have been reused'; omits 'gives up the data of 21'; undo
+    # Nothing shows whether these files have their own data.
+    recover 4 $KIT --meta /dev/newmeta --data /dev/data $DIR; says 'go to the quarantine'
+    reports '^loss: a/3: its blocks may have been reused'; omits 'gives up the data of 21'
+    [ ! -e $DIR/a/3 ]; kept=$DIR/.scoutfs-archive/quarantine/unverified/a/3
+    [ "$(stat -c %a $kept) $(cat $kept)" = '600 3' ]
+    mv $kept $DIR/a; scoutfs archive resolve --keep disk $DIR/a/3
+    [ $(stat -c %a $DIR/a/3) = 644 ]; undo
 
     # A file that has a copy of an earlier version is a loss, and is not counted.
     scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data $DIR

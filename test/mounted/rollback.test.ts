@@ -29,7 +29,7 @@ const rollBack = (device: string, uncopied: string): string => String.raw`
   scoutfs umount $DIR
 
   recover 4 $KIT $DIR; reports '${uncopied}: its blocks may have been reused'
-  rm $DIR/${uncopied}; same_files
+  [ -s $DIR/.scoutfs-archive/quarantine/unverified/${uncopied} ]; same_files
   works /dev/meta /dev/data
   again; omits 'is older'`;
 

@@ -4,7 +4,7 @@
  *
  * Invariant: nothing is given up before its files were listed, and the caller has agreed.
  */
-import type { Discarded, PartName } from '../../archiver.js';
+import type { AdoptOptions, Discarded, PartName } from '../../archiver.js';
 import { Context, discardTips, keepChange, keepInForce, takeOverArchive } from '../../archiver.js';
 import type { AdoptListeners, Adoption } from './adopt.js';
 import { openOwnTargets, withPaths } from './adopt.js';
@@ -40,7 +40,8 @@ async function warnOfShorterKeep(ctx: Context): Promise<void> {
 
 /** @param options `force` takes the archive although its owner has a lease */
 export async function takeOverVolume(host: ArchiveHost,
-  options: { force: boolean; allowGaps: boolean; mayDeferWrites?: boolean },
+  options: { force: boolean; allowGaps: boolean } &
+    Pick<AdoptOptions, 'mayDeferWrites' | 'keepsUnverified'>,
   listeners: AdoptListeners): Promise<TakenOverVolume> {
   await using ctx = await Context.open(host.effects(), { mode: 'command' });
   await using recovery = await openOwnTargets(host, ctx, options.allowGaps);

@@ -92,9 +92,11 @@ export function expectedLosses(s: Request, found: Survey): string[] {
     lines.push(...listed(`The latest contents of ${counted(count, 'file')} without a copy:`, count,
       examples.map(escapePath)));
   }
+  const fate = answers.keepsUnverified === true ? "stay, and may hold another file's data"
+    : 'go to the quarantine';
   if (keepsDumpedData(journal) && archive.exemptCount > 0) {
     lines.push(`Possibly the data of ${counted(archive.exemptCount, 'file')} whose rule makes no `
-      + "copies. Those in the dump stay, and may hold another file's data.");
+      + `copies. Those in the dump ${fate}.`);
   }
 
   const needsRules = ['both_lost', 'metadata_lost'].includes(situation) ||

@@ -25,7 +25,7 @@ import { UNVERIFIED } from '../state/unverified.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
-import { isQuarantined } from '../volume/state_paths.js';
+import { QUARANTINED_TEXT, isQuarantined } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
 
 export type Side = 'disk' | 'copy';
@@ -178,10 +178,7 @@ Promise<boolean> {
   if (file !== null && known === null && await acceptUnverified(ctx, file, side)) return true;
   if (file === null || known === null) throw errnoError('ENOENT', 'it has no conflict');
   const paths = await ctx.volume.paths(ino);
-  if (paths.length > 0 && paths.every(isQuarantined)) {
-    throw errnoError('EINVAL', 'it is in the quarantine, where nothing is archived; move it out '
-      + 'of that directory first, or delete it');
-  }
+  if (paths.length > 0 && paths.every(isQuarantined)) throw errnoError('EINVAL', QUARANTINED_TEXT);
   const kept = side === 'copy' ? await keptRecord(ctx, file) : null;
   const checkUnwritten = async (): Promise<void> => {
     if (kept === null || kept.version === (await file.stat()).dataVersion) return;

@@ -13,7 +13,7 @@ import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
 import type { Tips } from '../catalogue/tips.js';
-import { includes, lastOfEachTimeline } from '../catalogue/tips.js';
+import { inHistoryOrder, includes, lastOfEachTimeline } from '../catalogue/tips.js';
 import {
   foreignParts, hasSameOrigin, positionOf, wholeOrigin,
 } from '../catalogue/volume_origin.js';
@@ -58,6 +58,11 @@ export function provesDeletions(snapshot: Snapshot, fork: Fork): boolean {
 export function predatesCheck(ino: bigint, dataSeq: bigint, lastSeq: bigint, recentIno: bigint):
 boolean {
   return dataSeq <= lastSeq || hasJumped(ino, recentIno);
+}
+
+/** The listed parts whose changes the volume had before this run. */
+export function ownParts({ store }: Recovery, { origin }: Examination): ListedPart[] {
+  return inHistoryOrder(store.parts).filter(({ id }) => includes(origin, id));
 }
 
 export async function forkTo(volume: Volume, point: ForkPoint, snapshot: Snapshot | null):
@@ -186,7 +191,8 @@ Promise<Examination> {
   return {
     origin: { from: whole.from, open }, exact, hasForeignParts: foreign.length > 0,
     state: { step: isRolling ? 'rollForward' : 'check', seq, checkSeq, fork, continued,
-      hasLosses: isPending && storedFork !== null && stored.hasLosses === true },
+      ...isPending && storedFork !== null &&
+        { hasLosses: stored.hasLosses === true, mismatchSeq: stored.mismatchSeq } },
   };
 }
 

@@ -67,6 +67,8 @@ export interface AdoptedTree {
   refusals: Refusals;
   /** Blocks that were written up to here still await their check (`reused_blocks.ts`); or 0. */
   checkSeq: bigint;
+  /** Call it before the bytes that have failed their checksum leave their file. */
+  noteMismatch(): Promise<void>;
 }
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
@@ -337,7 +339,9 @@ export class RollForward {
     if (checkSeq === 0n && !await this.isMarkedUnverified(own)) return false;
 
     await using file = await ctx.volume.open(BigInt(own.ino));
-    return file !== null && await differsFrom(ctx, file, record);
+    const differs = file !== null && await differsFrom(ctx, file, record);
+    if (differs && checkSeq > 0n) await this.tree.noteMismatch();
+    return differs;
   }
 
   private async isMarkedUnverified({ ino, version }: InodeLine): Promise<boolean> {

@@ -2,7 +2,7 @@
  * How far the recovery of a volume has come, and where its history has left the archive's. It is
  * stored before anything erases the evidence, so an interrupted `adopt` is simply repeated.
  *
- *   state, spare: arc.recovery   {step,seq,checkSeq,fork?,continued,hasLosses?}
+ *   state, spare: arc.recovery   {step,seq,checkSeq,fork?,continued,hasLosses?,mismatchSeq?}
  *
  *   check --> rollForward --> done
  *       \--------------------/
@@ -45,8 +45,10 @@ export interface RecoveryState {
   fork: ForkPoint | null;
   /** The ids of the tips that continue the volume's history from `fork`. */
   continued: readonly string[];
-  /** `adopt` has begun to remove or replace files without data, which a second run cannot see. */
+  /** `adopt` has begun to remove or replace files without a copy, which a second run cannot see. */
   hasLosses?: boolean;
+  /** A block that was written up to here has failed its checksum, so all of those are in doubt. */
+  mismatchSeq?: bigint | undefined;
 }
 
 function decodeFork(f: Fields, what: string): ForkPoint {
@@ -69,6 +71,7 @@ export async function readRecovery(volume: Volume): Promise<RecoveryState | null
     fork: fork == null ? null : decodeFork(fieldsOf(fork, NAME), NAME),
     continued: listOf(f['continued'], NAME).map((id) => textOf(id, NAME)),
     hasLosses: f['hasLosses'] === true,
+    mismatchSeq: f['mismatchSeq'] === undefined ? undefined : u64Of(f['mismatchSeq'], NAME),
   };
 }
 

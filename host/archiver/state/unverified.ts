@@ -1,12 +1,12 @@
 /**
- * The mark on a file whose blocks may hold another file's data, and which has no checksum.
+ * The mark on a file whose blocks may hold another file's data, and on the files in the quarantine.
  *
- *   arc.unverified   {version}
+ *   arc.unverified   {version,former?:{uid,gid,mode,ctime}}
  *
  * Invariant: the marked data version is not archived until an administrator has accepted it.
  */
 import type { Fields } from '../../observe/archive/stored.js';
-import { encodeJson, u64Of } from '../../observe/archive/stored.js';
+import { countOf, encodeJson, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { ON_FILE } from './xattrs.js';
@@ -16,8 +16,25 @@ export const UNVERIFIED = ON_FILE.unverified.xattr;
 export const UNVERIFIED_TEXT = 'its blocks may have been reused, and it has no copy to compare '
   + "with; check it, then accept it with 'scoutfs archive resolve --keep disk PATH' or delete it";
 
-export async function markUnverified(file: Inode, version: bigint): Promise<void> {
-  await file.setXattr(UNVERIFIED, encodeJson({ version }));
+/** What a file had before it went to the quarantine. */
+export interface Former {
+  uid: number;
+  gid: number;
+  mode: number;
+  ctime: bigint;
+}
+
+export async function markUnverified(file: Inode, version: bigint, former?: Former): Promise<void> {
+  await file.setXattr(UNVERIFIED, encodeJson({ version, former }));
+}
+
+export async function readFormer(file: Inode): Promise<Former | null> {
+  const stored = (await getJson(file, UNVERIFIED))?.['former'];
+  if (stored === undefined) return null;
+
+  const { uid, gid, mode, ctime } = fieldsOf(stored, UNVERIFIED);
+  return { uid: countOf(uid, UNVERIFIED), gid: countOf(gid, UNVERIFIED),
+    mode: countOf(mode, UNVERIFIED), ctime: BigInt(textOf(ctime, UNVERIFIED)) };
 }
 
 /** A write ends the doubt: its writer has decided to use the file. */

@@ -52,7 +52,8 @@ export const ON_FILE = {
     ifLost: gone('the user is not told'),
   }),
   unverified: family('srch.arc.unverified', 'archiver/state/unverified.ts', {
-    meaning: '`adopt` could not verify the blocks of this data `version`, so it is not copied',
+    meaning: '`adopt` could not verify the blocks of this data `version`, so it is not copied. '
+      + 'In the quarantine, it also has the `former` owner, mode and ctime',
     ifLost: gone('the unverified data is copied'),
   }),
   busy: family('srch.arc.busy', 'archiver/state/busy.ts', {

@@ -11,6 +11,9 @@ export const QUARANTINE_DIR = `${STATE_DIR}/${QUARANTINE_NAME}`;
 /** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
 export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
 
+export const QUARANTINED_TEXT = 'it is in the quarantine, where nothing is archived; move it out '
+  + 'of that directory first, or delete it';
+
 export const isQuarantined = (path: Buffer): boolean =>
   path.toString('latin1', 0, QUARANTINE_DIR.length + 1) === `${QUARANTINE_DIR}/`;
 

@@ -29,6 +29,9 @@ export const GAPS_OPTION: OptionSpec = { long: 'allow-gaps',
 export const ADOPT_GAPS_OPTION: OptionSpec = { ...GAPS_OPTION,
   description: 'Continue if catalogue parts are lost or a target is unreachable, although changes '
     + 'can then be missing, and if files could not be checked for reused blocks' };
+export const UNVERIFIED_OPTION: OptionSpec = { long: 'keep-unverified',
+  description: "Leave files without a checksum in place, although they may hold another user's "
+    + 'data' };
 
 export const INTERIM_ADVICE = 'Nothing that this volume has inherited is deleted. If the original '
   + "volume is gone for good, run 'scoutfs archive takeover'.";

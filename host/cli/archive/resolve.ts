@@ -4,8 +4,9 @@
  * or after the resolution, to undo it.
  */
 import * as fs from 'node:fs/promises';
-import { FileCommands, UNVERIFIED, formerKeptRecord, isFatal, keptRecord, readConflict }
-  from '../../archiver.js';
+import {
+  FileCommands, UNVERIFIED, formerKeptRecord, isFatal, keptRecord, readConflict, restoreAccess,
+} from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath, pathText } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -14,6 +15,7 @@ import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { FileArguments } from './files.js';
+import { hostOf } from './host.js';
 import { archiveCommand, messageOf, withArchive } from './session.js';
 
 /** The new file is private, and is removed unless all of it was checked. */
@@ -64,6 +66,7 @@ function run(args: Args, io: CommandIo): Promise<number> {
   const named = new FileArguments(args, io, 'resolve');
   return withArchive(args, io, async (ctx, volume) => {
     let [files, found] = [0, 0];
+    await using root = await hostOf(volume, io).openRoot();
     await FileCommands.run(ctx, async (commands) => {
       for await (const file of named.files(volume.root.dev)) {
         try {
@@ -72,6 +75,7 @@ function run(args: Args, io: CommandIo): Promise<number> {
           if (!isNamedToSave && !await hasConflict(ctx, file.ino)) continue;
           found++;
           if (side === null) await saveKept(ctx, commands, file, to);
+          if (side === 'disk') await restoreAccess(root, ctx.volume, file.ino);
           const isEnded = side === null || await commands.resolve(file.ino, side);
           files++;
           io.out(`${pathText(file.path)}: ${side === null ? `saved its copy as ${printable(to)}`

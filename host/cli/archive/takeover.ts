@@ -8,11 +8,12 @@ import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';
 import { startAgentUnit } from './agent_unit.js';
 import { hostOf } from './host.js';
-import { ADOPT_GAPS_OPTION, tipsJson } from './recovery.js';
+import { ADOPT_GAPS_OPTION, UNVERIFIED_OPTION, tipsJson } from './recovery.js';
 import { archiveCommand, withVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo, volume: MountedVolume): Promise<number> {
-  const options = { force: args.flag('force'), allowGaps: args.flag('allow-gaps') };
+  const options = { force: args.flag('force'), allowGaps: args.flag('allow-gaps'),
+    keepsUnverified: args.flag('keep-unverified') };
   const output = new AdoptOutput(io);
   const { status, isChanged, adoption, openTips } =
     await takeOverVolume(hostOf(volume, io), options, output);
@@ -37,6 +38,7 @@ export const takeoverCommand = archiveCommand({
   options: [
     { short: 'f', long: 'force', description: 'Take the archive although its owner has a lease' },
     ADOPT_GAPS_OPTION,
+    UNVERIFIED_OPTION,
   ],
   printsAdvice: true,
   run: (args, io) => withVolume(args, (volume) => run(args, io, volume)),

@@ -38,7 +38,7 @@ void t.test('before the first base', async (t) => {
     'earlier releases take a chain with a base for complete');
 
   const loaded = loadDump(dump, { offline: false }).mount();
-  const { named } = await adoptIn(s, loaded);
+  const { named } = await adoptIn(s, loaded, { keepsUnverified: true });
   t.strictSame(named.filter((line) => line.endsWith('unscanned')), ['unverified unscanned']);
   t.ok(loaded.lookup('unscanned'), 'adopt does not take a file without a line for deleted');
 });
@@ -51,7 +51,8 @@ void t.test('a roll-forward after an unfinished first base', async (t) => {
     t.strictSame(await s.copyAndRelease('renamed'), []);
     if (isRebuilt) await archive(s, (await rebuildIn(s)).mount);
     const loaded = loadDump(dump, { offline: false }).mount();
-    const { named, status } = await adoptIn(s, loaded, { rollForward: true });
+    const { named, status } = await adoptIn(s, loaded,
+      { rollForward: true, keepsUnverified: true });
     t.strictSame([...s.paths, 'unscanned', 'renamed'].filter((path) => !loaded.lookup(path)), [],
       `keeps what the catalogue has never had${isRebuilt ? ', even after a rebuild from it' : ''}`);
     t.strictSame([status, named.filter((line) => line.startsWith('deleted'))], [1, []]);
@@ -263,7 +264,7 @@ void t.test('adopt keeps an uncopied file whose only line is in a lost part', as
   await writeDailyParts(s);
   s.near.objects.delete(lost);
   const loaded = loadDump(dump, { offline: false }).mount();
-  const { named } = await adoptIn(s, loaded, { allowGaps: true });
+  const { named } = await adoptIn(s, loaded, { allowGaps: true, keepsUnverified: true });
   t.ok(named.includes('unverified uncopied'), named.join());
   t.ok(loaded.lookup('uncopied'));
 });

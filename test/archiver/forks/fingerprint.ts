@@ -54,11 +54,11 @@ export function archiveFingerprint({ storages, kit }: World): string {
 
 /** `ending` leaves out what only further steps depend on: the backups, and lost targets. */
 export function fingerprintsOf(world: World): { state: string; ending: string } {
-  const { written, archived, superseded, reported, replacements, purged } = world.versions;
+  const { written, archived, superseded, replacements, purged } = world.versions;
 
   const ending = hashOf(JSON.stringify([
     [world.volume, world.other].map(describeVolume),
-    [written.keys(), archived, superseded, reported].map((each) => [...each].sort()),
+    [written.keys(), archived, superseded].map((each) => [...each].sort()),
     [...replacements], [...purged],
     archiveFingerprint(world), world.skipsInos,
   ]));

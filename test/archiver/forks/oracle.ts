@@ -24,8 +24,8 @@
  *   3. If `adopt` or `takeover` exits with 0, the volume has each protected version, or the command
  *      names it, or `status` exits with 1: `open tip not reported`. On a volume that was
  *      rebuilt without a target, `takeover` owes the same versions as that rebuild.
- *   4. When `adopt` or `takeover` has run to its end, a command has named each file with another
- *      file's bytes or garbage: `wrong bytes in the volume`. The same holds for the files that
+ *   4. When `adopt` or `takeover` has run to its end, no user's path has another file's bytes or
+ *      garbage, even if it is named: `wrong bytes in the volume`. The same holds for the files that
  *      `rebuild` and `restore` return: `wrong bytes in the archive`.
  *   5. Only a roll-forward replaces or removes an intact file: `intact file replaced`. No command
  *      undoes what a user has changed in this volume: `change undone`, `archived change undone`.
@@ -130,12 +130,8 @@ Promise<string[]> {
 
 /** Rule 4. */
 function checkBytes(world: World, result: Recovered, kind: string): void {
-  const { versions } = world;
-
   for (const [path, version] of result.tree) {
-    if (!versions.isWrong(path, version)) continue;
-    if (namesPath(result, path) || versions.reported.has(`${path} ${version}`)) continue;
-    world.violate(kind, `${path} shows ${version}`);
+    if (world.versions.isWrong(path, version)) world.violate(kind, `${path} shows ${version}`);
   }
 }
 
@@ -260,10 +256,6 @@ Promise<void> {
 
   volume.tree = after;
   volume.damaged = new Map([...damaged].filter(([path]) => after.get(path) === before.get(path)));
-  for (const [path, version] of after) {
-    const isReported = versions.isWrong(path, version) && namesPath(outcome, path);
-    if (isReported) versions.reported.add(`${path} ${version}`);
-  }
 
   for (const [path, version] of before) {
     const now = after.get(path);

@@ -37,6 +37,7 @@ export interface Request {
   ignoresDump?: boolean;
   /** The plain inodes are written offline, if the catalogue allows that. */
   isOffline?: boolean;
+  keepsUnverified?: boolean;
 }
 
 type Kind = Parameters<LossReport['add']>[0];
@@ -90,8 +91,8 @@ async function makePlan(world: World, effects: Effects, request: Request): Promi
 
   const facts = { ...await factsOf(world, effects, request, archive), hasOpenTips };
   const route = orRefuse(chooseRoute(facts, { force: false, hasTime: at !== null }));
-  const answers =
-    { isOriginalGone: true, lostTargets: archive.unreachable, rollback: request.rollback };
+  const answers = { isOriginalGone: true, lostTargets: archive.unreachable,
+    rollback: request.rollback, keepsUnverified: request.keepsUnverified === true };
   orRefuse(checkAnswers(route, hasOpenTips, answers));
 
   const journal: Planned['journal'] = {

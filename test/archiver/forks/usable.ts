@@ -12,8 +12,6 @@
  *   7. An exact recovery returns a repacked file or its replacement: `neither file survives`. This
  *      ends when the administrator continues with a volume that has neither. It does not apply to
  *      a repack before a rebuilt volume's first catalogue base, which is a documented limit.
- *      On a surviving data device, a replacement without a checksum keeps its blocks. If those are
- *      wrong, the command must name it as unverified, and must not exit with 0.
  *   8. After an exact recovery, every file can be read: `lost file keeps its name`. A file that
  *      was already unreadable in the dump stays, because another archive agent may have its data.
  *      So does one with which the volume was taken over before the roll-forward. The command must
@@ -76,20 +74,9 @@ export function noteTakenOver({ volume }: World): void {
   volume.unreadableBefore = unreadablePaths(volume.tree);
 }
 
-function isReportedUnverified({ versions, volume }: World, outcome: Outcome, version: string):
-boolean {
-  const lines = outcome.lines.filter((line) => line.includes('it has no copy to compare with'));
-  return outcome.status !== 0 && versions.pathsOf(version)
-    .some((path) => volume.tree.has(path) && namesPath({ ...outcome, lines }, path));
-}
-
 /** Rules 7 and 8. */
 export function checkExact(world: World, outcome: Outcome): void {
-  for (const original of missingOriginals(world)) {
-    const replacement = world.versions.replacements.get(original) as string;
-    if (isReportedUnverified(world, outcome, replacement)) continue;
-    world.violate('neither file survives', original);
-  }
+  for (const original of missingOriginals(world)) world.violate('neither file survives', original);
 
   for (const [path, version] of world.volume.tree) {
     if (version !== UNREADABLE) continue;

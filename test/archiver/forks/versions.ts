@@ -41,8 +41,6 @@ export class Versions {
   readonly archived = new Set<string>();
   /** A user has replaced or deleted these, in a volume that had them, or they were discarded. */
   readonly superseded = new Set<string>();
-  /** `PATH VERSION` for wrong bytes that a command has named. */
-  readonly reported = new Set<string>();
   readonly writtenMs = new Map<string, number>();
   readonly deletions = new Map<string, Deletion>();
   /** The version into which each original was repacked. */
@@ -58,7 +56,6 @@ export class Versions {
       paths: new Map(this.paths),
       archived: new Set(this.archived),
       superseded: new Set(this.superseded),
-      reported: new Set(this.reported),
       writtenMs: new Map(this.writtenMs),
       deletions: new Map(this.deletions),
       replacements: new Map(this.replacements),

@@ -253,7 +253,7 @@ void t.test('an early agent only stages, and unverified bytes wait for consent',
   t.match((await s.once(mount.volume())).join(), /only reads and stages.*archive adopt/);
   t.strictSame([...s.near.objects.keys()], keys);
 
-  t.match(await adoptIn(s, mount),
+  t.match(await adoptIn(s, mount, { keepsUnverified: true }),
     { status: 1, named: ['released copied', 'unverified rewritten', 'unverified uncopied'] });
   await put(mount, { rewritten: 'REWRITTEN' });
   await runDays(s, 2, mount.volume());
@@ -277,8 +277,7 @@ void t.test('adopt keeps the bytes of a snapshot that the archive lacks', async 
   await put(s.mount, { accounts: 'ruined' });
   await archive(s);
 
-  t.match(await adoptIn(s, mount),
-    { status: 1, named: ['changed accounts', 'unverified accounts'] });
+  t.strictSame((await adoptIn(s, mount)).named, ['changed accounts']);
   t.strictSame(await textsIn(s, mount), { accounts: 'good' });
 });
 

@@ -212,7 +212,7 @@ void t.test('an append before adopt hides no reused blocks', async (t) => {
   const mount = loadDump(dumpOf(s.mount)).mount();
   mount.find('log').blocks.set(0, { bytes: Buffer.alloc(4096, 'PRIVATE'), state: 'online' });
   await mount.write('log', Buffer.from('one more line'), 4096);
-  t.match(await adoptIn(s, mount), { status: 1, named: ['unverified log'] });
+  t.match(await adoptIn(s, mount), { status: 1, named: ['quarantined log'] });
   await archive(s, mount);
   t.notOk(isOnTarget(s, 'PRIVATE'));
 });

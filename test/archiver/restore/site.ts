@@ -77,14 +77,18 @@ export function restoreIn(s: Scene, path: string,
 
 /** `named` has `KIND PATH` for everything that the command prints about a file. */
 export async function adoptIn(s: Scene, mount: SimMount, o: Omit<Options, 'atMs' | 'volume'> &
-  Pick<AdoptOptions, 'rollForward' | 'isJustLoaded' | 'repairLosses'> = {}):
+  Pick<AdoptOptions, 'rollForward' | 'isJustLoaded' | 'repairLosses' | 'keepsUnverified' |
+  'checksAllData'> = {}):
 Promise<Adopted & { named: string[] }> {
   const { rollForward = false, allowGaps = false, isJustLoaded = false, repairLosses } = o;
+  const { keepsUnverified = false, checksAllData = false } = o;
+  const options =
+    { rollForward, allowGaps, isJustLoaded, repairLosses, keepsUnverified, checksAllData };
   const named: string[] = [];
   const listeners = listenersOf((path, what) => named.push(`${what} ${path.toString()}`));
 
   const adopted = await operation(s, mount.volume(), o, (host) =>
-    adoptVolume(host, null, { rollForward, allowGaps, isJustLoaded, repairLosses }, listeners));
+    adoptVolume(host, null, options, listeners));
   return { ...adopted, named: named.sort() };
 }
 

@@ -258,16 +258,6 @@ export class Product {
     await this.process('recover --discard', (effects) => discardAll(hostOf(effects)));
   }
 
-  /** `resolve --keep disk` for those of the files that `adopt` could not verify. */
-  accept(paths: readonly string[]): Promise<void> {
-    const unverified = paths.filter((path) =>
-      this.host.mount.find(path).xattrs.has(archiver.UNVERIFIED));
-    return this.command(`resolve --keep disk ${unverified.join(' ')}`, (ctx) =>
-      FileCommands.run(ctx, async (commands) => {
-        for (const { ino } of this.named(unverified)) await commands.resolve(ino, 'disk');
-      }));
-  }
-
   /** `restore PATH... --at TIME --overwrite --released` */
   restoreReleased(paths: readonly string[], atMs: number): Promise<void> {
     return this.process(`restore --overwrite --released ${paths.join(' ')}`, async (effects) => {

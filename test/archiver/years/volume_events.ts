@@ -1,6 +1,7 @@
 /** Events with a second volume: drills, clones, disasters and metadata dumps. */
 import { DAY_MS, HOUR_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { BLOCK_BYTES } from '../../../host/archiver/volume/volume.js';
+import { removeTree } from '../restore/site.js';
 import { userFiles } from '../sim/history.js';
 import type { SimCluster } from '../sim_cluster.js';
 import { describe } from './oracle.js';
@@ -174,7 +175,7 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
       if (!isNamed(path)) site.violate('file unreadable', `${path} after adopt: ${found}`);
     } else if ([dumped.get(path), ...latest.values()].some((bytes) => bytes?.equals(found))) {
       production.files.set(path, found);
-    } else if (!isNamed(path)) {
+    } else if (found.includes(FOREIGN) || !isNamed(path)) {
       site.violate('wrong bytes', `${path} reads as ${describe(found)} after adopt`);
     }
   }
@@ -182,8 +183,6 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
     const isKnown = [...dumped.values(), ...production.files.values()].some((b) => b.equals(bytes));
     if (bytes.length > 0 && !isKnown && !isNamed(path)) site.violate('newer file not named', path);
   }
-  // The administrator accepts the intact files. The agent starts before the others are deleted.
-  await r.product.accept([...production.files.keys()]);
   await r.archive();
   for (const [path, bytes] of (await r.product.restore(['/'], undefined, 'policy')).files) {
     if (!bytes.includes(FOREIGN)) continue;
@@ -192,9 +191,7 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
   for (const path of paths.filter((each) => !production.files.has(each))) r.remove(path);
   // As `adopt` advises. Like any file, one in the quarantine keeps its last archived version.
   const quarantine = '.scoutfs-archive/quarantine';
-  for (const name of [...production.mount.lookup(quarantine)?.entries.keys() ?? []]) {
-    production.mount.unlink(`${quarantine}/${name}`);
-  }
+  if (production.mount.lookup(quarantine) !== undefined) removeTree(production.mount, quarantine);
 }
 
 /** Everything was archived before the loss, so the volume must be as it was then. */

@@ -53,10 +53,6 @@ const CORRUPTION = `node --input-type=module -e '
 
 const DISCARD = 'scoutfs recover --discard --yes $DIR';
 
-/** Files without a copy have no checksum, so a rollback may have given them other files' data. */
-const ACCEPT_UNVERIFIED = String.raw`cd $DIR; scoutfs archive resolve --keep disk \
-  $(sed -nE 's|^loss: /?(.*): its blocks may have been reused.*|\1|p' $REPORT | sort -u)`;
-
 const OFFLINE: Recovery = {
   name: 'offline',
   disaster: 'blank meta data; doctor_advises_recover',
@@ -153,7 +149,7 @@ export const RECOVERIES: readonly Recovery[] = [
     disaster: 'roll_back',
     options: '--keep-state',
     plan: 'The volume is older than its archive',
-    afterwards: `${DISCARD}; ${ACCEPT_UNVERIFIED}`,
+    afterwards: DISCARD,
     then: ['rollback, catching up'],
     beginsNightly: true,
   },
