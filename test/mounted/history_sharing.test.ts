@@ -133,7 +133,15 @@ restrict() {
   smb $share "put text $1saved/new"; acl $1saved/new "$(allow daemon sys)"
   smb $share "del $1saved/f; rename $1saved/new $1saved/f"
 }
-each create; record
+each create
+
+# A chown or a new POSIX ACL outdates the hash of a Windows ACL, and Samba then ignores that ACL.
+share=mapped; OUTDATED='given given-closed granted'
+for f in $OUTDATED; do smb mapped "put text $f"; acl $f "$(allow daemon)"; done
+(cd /mnt/archive/mapped; chown bin given given-closed; chmod 600 given-closed
+  setfacl -m u:bin:r granted)
+
+record
 each restrict ''; each acl widened "$(allow daemon bin sys games)"; record
 each restrict live-
 
@@ -151,6 +159,12 @@ each reads sys "same widened narrowed $(both file denied owner saved)"
 each reads daemon "same private widened narrowed
   $(both file denied directory deleted moved saved added)"
 
+for f in $OUTDATED; do
+  for time in '' $old/; do rm -f copy; smb_as bin mapped "get $time$f copy"; cmp text copy; done
+  smb_as sys mapped "get $old/$f stolen" || :
+  grep -q NT_STATUS_ACCESS_DENIED out
+done
+
 denied() { ! smb_as bin unmapped "get $1 stolen"; grep -q NT_STATUS_ACCESS_DENIED out; }
 denied private/f
 
@@ -163,7 +177,8 @@ setpriv --reuid daemon --regid daemon --clear-groups scoutfs archive restore --o
 denied private/f
 smb unmapped 'get private/f restored'; cmp text restored`;
 
-const withoutSamba = skipWithoutHost() || skipWithout('smbd') || skipWithout('smbclient');
+const withoutSamba =
+  skipWithoutHost() || skipWithout('smbd') || skipWithout('smbclient') || skipWithout('setfacl');
 
 /** An unpacked Samba is copied into the host's overlay of /usr. */
 function runWithSamba(script: string): ReturnType<typeof runPage> {

@@ -12,14 +12,17 @@
  *   - the result has an ACL if the input has one. The kernel asks for the mode and the ACL
  *     separately, and without an ACL it would give the mask's rights to the owning group.
  *   - Samba checks no Windows ACL of the directories on a path, so the mode enforces a later one
+ *   - a Windows ACL keeps its stored bytes only beside the stored owner, mode and ACL. Samba then
+ *     checks its hash as in the volume, and ignores an ACL that a chown or setfacl has outdated.
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { Acl, AclEntry } from '../../core/acl.js';
 import {
   ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_NO_ID, ACL_OTHER, ACL_USER, ACL_USER_OBJ, decodeAcl,
   encodeAcl, modeOf,
 } from '../../core/acl.js';
 import type { Protection } from '../restore/user/rights.js';
-import { ALL, READ, SEARCH } from '../restore/user/rights.js';
+import { ALL, READ, SEARCH, protectionKey } from '../restore/user/rights.js';
 import { typeOf } from '../volume/file_type.js';
 import { intersect } from './windows_acl.js';
 
@@ -161,7 +164,12 @@ export function narrow(shown: Protection, limits: Limits): Protection {
 
   const isStillOwner = states.every(({ owner }) => owner === shown.uid) &&
     gates.every((gate) => (leastOfUser(shown.uid, gate) & SEARCH) !== 0);
-  return isStillOwner ? narrowed : { ...narrowed, uid: ROOT_UID };
+  if (!isStillOwner) return { ...narrowed, uid: ROOT_UID };
+
+  const keepsStoredAcl = shown.windowsAcl !== undefined &&
+    limits.states.every((state) => protectionKey(state) === protectionKey(shown)) &&
+    isDeepStrictEqual(grantsOf(narrowed), own);
+  return keepsStoredAcl ? shown : narrowed;
 }
 
 /** Whether some user may have gained the right to read or search. */

@@ -17,7 +17,7 @@ import type { KeyRange } from '../catalogue/index/table.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Protection } from '../restore/user/rights.js';
-import { archivedProtection } from '../restore/user/rights.js';
+import { archivedProtection, protectionKey } from '../restore/user/rights.js';
 import { lineOf, lineRange, nameRange } from '../catalogue/history/tree_records.js';
 import type { VerifiedParts } from './verified_parts.js';
 
@@ -56,10 +56,6 @@ interface Subject<T> {
   cache: WeightedCache<string, Scanned<T>>;
   range(first: number, last: number): KeyRange;
   parse(record: string): Pick<Run<T>, 'key' | 'value'>;
-}
-
-export function protectionKey({ mode, uid, gid, acl, windowsAcl }: Protection): string {
-  return [mode, uid, gid, acl?.toString('base64'), windowsAcl?.toString('base64')].join();
 }
 
 export const hasLink = ({ links }: RecordedState, { dir, name }: Link): boolean =>

@@ -3,6 +3,7 @@
  * test/mounted/history_sharing.test.ts shows the same with a real Samba.
  */
 import t from 'tap';
+import type { Protection } from '../../../host/archiver/restore/user/rights.js';
 import { WINDOWS_ACL } from '../../../host/archiver/restore/user/rights.js';
 import { ViewOps } from '../../../host/archiver/view/fuse_ops.js';
 import { intersect } from '../../../host/archiver/view/windows_acl.js';
@@ -44,9 +45,9 @@ function xattrOf(aces: Buffer[], version = 3): Buffer {
   return Buffer.concat([head, ...aces]);
 }
 
-/** The access check of MS-DTYP 2.5.3.2 for a read, on an xattr of version 1. */
+/** The access check of MS-DTYP 2.5.3.2 for a read. */
 function sambaAllows(uid: number, xattr: Buffer): boolean {
-  const dacl = xattr.readUInt32LE(24);
+  const dacl = xattr.readUInt32LE((HEADERS.get(xattr.readUInt16LE(0)) as number) + 16);
   for (let i = 0, at = dacl + 8; i < xattr.readUInt16LE(dacl + 4); i++) {
     const entry = xattr.subarray(at, at += xattr.readUInt16LE(at + 2));
     const applies = [sidOf(uid), EVERYONE].some((sid) => entry.subarray(8).equals(sid));
@@ -101,19 +102,22 @@ async function start() {
   const view = await SharedView.open(s);
   const items = await s.clock.until(itemsOf(view.history.listing));
 
-  /** Samba checks only the Windows ACL of the file itself. */
-  const readers = async (path: string): Promise<number[]> => {
+  const shownAlong = async (path: string): Promise<Protection[]> => {
     await s.clock.advance(4000);
     const { tree, entries } = items.find((item) => pathOf(item) === path) as Item;
-    const shown = await s.clock.until(
+    return await s.clock.until(
       Promise.all(entries.map(({ inode }) => view.audience.protection(tree, inode, 0))));
+  };
 
+  /** Samba checks only the Windows ACL of the file itself. */
+  const readers = async (path: string): Promise<number[]> => {
+    const shown = await shownAlong(path);
     const xattr = shown.at(-1)?.windowsAcl;
     const mayRead = (user: Peer): boolean =>
       kernelOpens(user, shown) && (xattr === undefined || sambaAllows(user.uid, xattr));
     return USERS.filter(mayRead).map(({ uid }) => uid);
   };
-  return { s, view, files, set, create, readers };
+  return { s, view, files, set, create, shownAlong, readers };
 }
 
 type Site = Awaited<ReturnType<typeof start>>;
@@ -149,6 +153,30 @@ for (const [title, change, expected, path = 'team/file'] of CHANGES) {
     await archive(site.s);
     for (const top of ['team', 'vault']) site.files.removeTree(top);
     t.strictSame(await site.readers(path), expected, 'after the deletion');
+  });
+}
+
+/** Samba ignores a stored ACL whose hash does not match the owner, the mode and the POSIX ACL. */
+const POSIX_CHANGES: Record<string, (site: Site) => void> = {
+  chmod: ({ files }) => { files.protect('team/file', 0o770, null); },
+  chown: ({ files }) => { files.chown('team/file', ANN, 3000); },
+  'a move into a private directory': ({ files, set }) => {
+    set('vault', null);
+    files.protect('vault', 0o700, null);
+    files.rename('team/file', 'vault/file');
+  },
+};
+
+for (const [title, change] of Object.entries(POSIX_CHANGES)) {
+  void t.test(`the stored bytes are shown only until ${title}`, async (t) => {
+    const site = await start();
+    const shown = async (): Promise<Buffer | undefined> =>
+      (await site.shownAlong('team/file')).at(-1)?.windowsAcl;
+    const stored = xattrOf(allow(...TEAM));
+    t.strictSame(await shown(), stored);
+
+    change(site);
+    t.strictSame(await shown(), intersect([stored]), 'an ACL without a hash');
   });
 }
 

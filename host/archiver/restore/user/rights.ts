@@ -47,6 +47,10 @@ export function archivedProtection({ mode, uid, gid, xattrs }: InodeLine): Prote
   return { mode, uid, gid, acl, windowsAcl };
 }
 
+export function protectionKey({ mode, uid, gid, acl, windowsAcl }: Protection): string {
+  return [mode, uid, gid, acl?.toString('base64'), windowsAcl?.toString('base64')].join();
+}
+
 export function rightsTo(user: Peer, inode: InodeLine): number {
   return rightsUnder(user, archivedProtection(inode));
 }
