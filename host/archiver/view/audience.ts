@@ -27,6 +27,7 @@ import { isDevice, typeOf } from '../volume/file_type.js';
 import type { Listing } from './listing.js';
 import type { LiveState, LiveVolume } from './live_volume.js';
 import { NAMES_MAX, VOLUME_UNAVAILABLE } from './live_volume.js';
+import type { Narrowed } from './narrow.js';
 import { narrow, onlyOwner, onlyRoot } from './narrow.js';
 import type { Path } from './paths.js';
 import type { Recorded } from './recorded_limits.js';
@@ -111,12 +112,12 @@ export class Audience {
    * @param uid of the caller, which decides only the order
    * @throws as `Listing.scan`
    */
-  protection(tree: Tree, line: InodeLine, uid: number): Promise<Protection> {
+  protection(tree: Tree, line: InodeLine, uid: number): Promise<Narrowed> {
     const turn = this.turns.getOrCompute(uid, () => new Gate(VERDICTS_PER_USER));
     return turn.run(() => this.verdict(tree, line));
   }
 
-  private async verdict(tree: Tree, line: InodeLine): Promise<Protection> {
+  private async verdict(tree: Tree, line: InodeLine): Promise<Narrowed> {
     const shown = harmless(line);
     if (typeOf(line) === 'symlink') return shown;
 
@@ -213,15 +214,15 @@ export class Audience {
   }
 
   /** `restore` denies nothing to the owner of a version who still owns the inode. */
-  private async ofLiveOwner(line: InodeLine, shown: Protection): Promise<Protection> {
+  private async ofLiveOwner(line: InodeLine, shown: Protection): Promise<Narrowed> {
     const now = await this.live?.inode(line.ino);
-    if (now?.uid !== shown.uid) return onlyRoot(shown);
+    if (now?.uid !== shown.uid) return { ...onlyRoot(shown), hasLaterOwner: now != null };
     return narrow(onlyOwner(shown), { states: [now], gates: [] });
   }
 
   /** @param untilMs after this time the result is useless, so it gives up and denies access */
   private async judge(limits: RecordedLimits, line: InodeLine, shown: Protection,
-    recorded: Recorded, untilMs: number): Promise<Protection> {
+    recorded: Recorded, untilMs: number): Promise<Narrowed> {
     const { places, isUnsettled } = recorded;
     if (isUnsettled) return await this.ofLiveOwner(line, shown);
 
@@ -245,7 +246,7 @@ export class Audience {
 
   /** For a time before the last branch, and for a deleted inode that is older than its branch. */
   private async judgeAcrossBranches(succession: Succession, line: InodeLine, shown: Protection,
-    { places, states, isUnsettled }: Recorded, untilMs: number): Promise<Protection> {
+    { places, states, isUnsettled }: Recorded, untilMs: number): Promise<Narrowed> {
     const liveAt = async (paths: readonly Path[]): Promise<LiveState[]> => {
       const found: (LiveState | null | undefined)[] = [];
       for (const path of paths) if (this.nowMs() <= untilMs) found.push(await this.live?.at(path));

@@ -7,6 +7,7 @@
  *   - a thrown error never becomes an ordinary result. A target's ENOENT would end a directory
  *     early, and an ENODATA would leave a file without its ACL.
  *   - only root enters a private view
+ *   - root opens no file whose owner is hidden after a chown: `cp -a` would set a false one
  */
 import type { Clock } from '../../env/clock.js';
 import type { Attr } from '../../fs/vfs.js';
@@ -18,6 +19,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { ERRNO, asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import { atText } from '../catalogue/part_text.js';
 import { nullIfCode } from '../expected_errors.js';
 import type { Protection } from '../restore/user/rights.js';
 import { ACCESS_ACL, WINDOWS_ACL, archivedProtection } from '../restore/user/rights.js';
@@ -208,8 +210,21 @@ export class ViewOps {
     });
   }
 
+  /** @returns null unless root would copy the file with a false owner */
+  private async whyNotForRoot({ part, tree, line }: ViewNode): Promise<string | null> {
+    const shown = tree && await this.audience?.protection(tree, line, ROOT_UID);
+    if (shown?.hasLaterOwner !== true || shown.uid === line.uid) return null;
+
+    return `its owner has changed since, so a view with --users hides the uid ${line.uid}; `
+      + `get it with 'scoutfs archive restore PATH --at ${atText(part)} --to NEW_PATH', `
+      + 'or from a view without --users';
+  }
+
   private async open(r: Request, id: bigint): Promise<void> {
-    if (!this.admits(r)) {
+    const refusal = this.o.isShared && r.uid === ROOT_UID
+      ? await this.withNode(id, (node) => this.whyNotForRoot(node)) : null;
+    if (refusal !== null) this.accessLog.failed(r.uid, 'open', id, null, refusal);
+    if (refusal !== null || !this.admits(r)) {
       this.send(r, 'EACCES');
       return;
     }

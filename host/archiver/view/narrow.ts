@@ -47,6 +47,11 @@ export interface Limits {
   gates: readonly Protection[];
 }
 
+export interface Narrowed extends Protection {
+  /** The entry or its path has had another owner since. */
+  hasLaterOwner?: boolean;
+}
+
 function entriesOfMode(mode: number): Acl {
   return [
     { tag: ACL_USER_OBJ, perm: (mode >> OWNER_SHIFT) & RWX, id: ACL_NO_ID },
@@ -151,7 +156,7 @@ function narrowWindowsAcl(shown: Protection, { states, gates }: Limits): Protect
 }
 
 /** Root replaces the owner after a chown, or if the owner may not search one of the gates. */
-export function narrow(shown: Protection, limits: Limits): Protection {
+export function narrow(shown: Protection, limits: Limits): Narrowed {
   const own = grantsOf(shown);
   const states = limits.states.map(grantsOf);
   const gates = limits.gates.map(grantsOf);
@@ -162,9 +167,10 @@ export function narrow(shown: Protection, limits: Limits): Protection {
     return states.reduce((rights, state) => rights & least(state), RWX);
   });
 
-  const isStillOwner = states.every(({ owner }) => owner === shown.uid) &&
-    gates.every((gate) => (leastOfUser(shown.uid, gate) & SEARCH) !== 0);
-  if (!isStillOwner) return { ...narrowed, uid: ROOT_UID };
+  const hasLaterOwner = states.some(({ owner }) => owner !== shown.uid);
+  if (hasLaterOwner || gates.some((gate) => (leastOfUser(shown.uid, gate) & SEARCH) === 0)) {
+    return { ...narrowed, uid: ROOT_UID, hasLaterOwner };
+  }
 
   const keepsStoredAcl = shown.windowsAcl !== undefined &&
     limits.states.every((state) => protectionKey(state) === protectionKey(shown)) &&

@@ -146,6 +146,24 @@ t.test('a shared view', HOW, async (t) => {
       'block 0 600 0:0\ncharacter 0 600 0:0\nprogram 2001 755 0:0\n');
   });
 
+  await t.test("root's copy gets no false owner after a chown", HOW, async (t) => {
+    rig.sh(`mkdir c; cd c; for f in recorded live kept of-root; do echo $f >$f; done
+      chown 2001:3000 recorded live kept`);
+    rig.mustArchive('run', '--once');
+    const then = await timeName();
+    rig.sh('cd c; chown 2002 recorded of-root');
+    rig.mustArchive('run', '--once');
+    rig.sh('chown 2002 c/live');
+    const view = await mountView(t, rig, dir, ['-p', rig.mnt, '--users']);
+
+    const copy = rig.path('copy');
+    t.match(await run(`cp -a ${dir}/${then}/c ${copy}`), { status: 1, err: /Permission denied/ });
+    t.equal(await must(`stat -c '%n %u' *`, { cwd: copy }), 'kept 2001\nof-root 0\n');
+    await until(() => /c\/recorded: .*scoutfs archive restore/.test(view.err), 'it logs a remedy');
+    t.strictSame(await readable(COLLEAGUE, `${dir}/${then}/c`, ['recorded', 'live']),
+      ['recorded', 'live'], 'users do not copy owners');
+  });
+
   for (const seed of seedRange(1)) {
     await t.test(`it grants nothing that restore denies, seed ${seed}`, HOW, async (t) => {
       const changes = new RandomChanges(realFiles(rig), seeded(seed));
