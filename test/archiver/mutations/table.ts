@@ -204,7 +204,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'rebuild does not look for earlier versions',
     test: ['recoverable.slow', 'falls back to the last copied'],
     sim: { check: 'recovery', faults: [] },
-    edits: [['restore/versions.js', 'part.position <= each.position', 'false']] },
+    edits: [['restore/versions.js', 'earlier.part.position <= each.position', 'false']] },
   { name: 'rebuild presents older data as current',
     test: ['recoverable.slow', 'falls back to the last copied'],
     sim: { check: 'report', faults: [] },
