@@ -24,6 +24,8 @@ const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt'
 
 const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
   ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
+  ['a discard gives up the changes that a killed agent has archived', 'archived',
+    'work,kill:44,rebuild-at,discard,switch,roll-forward'],
   ["adopt keeps the snapshot's bytes", 'archived', 'rollback-both,adopt'],
   ['a first attempt does not spoil the second', 'archived', 'load,adopt,rebuild'],
   ['an early agent hides no reused blocks', 'unarchived', 'load,agent,adopt'],

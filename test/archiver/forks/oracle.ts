@@ -77,7 +77,12 @@ export async function noteCopied(world: World): Promise<void> {
 
 /** Records what is archived after any other run of an agent. */
 export async function noteRestorable(world: World): Promise<void> {
-  const { versions } = world;
+  const { versions, volume } = world;
+
+  // A run can be killed just after the part that has all changes.
+  if (world.hasWrittenPart && treeText((await restored(world)).tree) === treeText(volume.tree)) {
+    volume.changes = volume.changes.map((change) => ({ ...change, isArchived: true }));
+  }
 
   for (const [, version] of unarchived(world)) {
     if (versions.isIn((await restored(world)).tree, version)) versions.archived.add(version);
