@@ -149,8 +149,10 @@ export const STATE = {
     ifLost: rewritten('`status` checks all directories'),
   }),
   audit: stateKey('arc.audit', {
-    decode: advisory(object({ ...STAMP, unknown: optional(FINDINGS.unknown) })),
-    meaning: 'the time of the last weekly audit, and the number of `unknown` objects by target',
+    decode: advisory(object({ ...STAMP, unknown: optional(FINDINGS.unknown),
+      readmes: optional(dictionary(textOf)) })),
+    meaning: 'the time of the last weekly audit, and by target the number of `unknown` objects and '
+      + 'in `readmes` a hash of the last `README.txt` that was offered',
     ifLost: rewritten('an audit is due'),
   }),
   auditRequest: stateKeys('arc.audit.TARGET', {

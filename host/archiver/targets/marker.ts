@@ -74,13 +74,16 @@ function foreign(target: Target, owner: string): TargetError {
     `belongs to another archive (${owner}); give each archive its own directory or prefix`);
 }
 
-/** An interrupted claim leaves a README of scoutfs. @throws TargetError if there is another one */
-export async function checkReadme(target: Target): Promise<void> {
+/**
+ * An interrupted claim leaves a README of scoutfs.
+ * @returns its text, if there is one @throws TargetError if there is another README
+ */
+export async function checkReadme(target: Target): Promise<string | null> {
   try {
-    const text = await collect(target.get(README_KEY), README_BYTES_MAX);
-    if (text.toString().startsWith(README_TITLE)) return;
+    const text = String(await collect(target.get(README_KEY), README_BYTES_MAX));
+    if (text.startsWith(README_TITLE)) return text;
   } catch (e) {
-    if (failureOf(e) === 'missing') return;
+    if (failureOf(e) === 'missing') return null;
     // That of scoutfs is neither large nor cold.
     if (failureOf(e) !== null && failureOf(e) !== 'cold') throw e;
   }

@@ -1,92 +1,59 @@
 /**
- * The text that `init` stores on every target, for a reader who has the objects but not scoutfs.
+ * The text that is stored on every target, for a reader who has the objects but not scoutfs.
  *
- * The recipe is also in reference/archive-format.md; a test compares the two and runs it. It tells
- * versions apart by the pax comment of a segment, which is the last record of the container's first
- * header. The comment without its offset is the same for all segments of one version.
+ * Invariant: it is the same for all targets, and has nothing that is specific to an archive.
  */
-import type { Form } from './marker.js';
 import { README_TITLE } from './marker.js';
-
-/** For bash. */
-export const TAR_RECIPE = `\
-# Joins the segments in the directory PATH.segment/VERSION to the file PATH.
-join_version() {
-  local segment size=\${1##*size}
-  for segment in "$1"/*; do
-    dd if="$segment" of="$1/.joined" bs=1M oflag=seek_bytes seek="\${segment##*/}" \\
-      conv=notrunc,sparse status=none || return
-  done
-  truncate --size "\${size%%[a-z]*}" "$1/.joined" &&
-    cp --attributes-only --preserve=all "$segment" "$1/.joined" &&
-    mv --no-target-directory "$1/.joined" "\${1%.segment/*}" &&
-    rm -r "$1" && rmdir --ignore-fail-on-non-empty "\${1%/*}"
-}
-
-# Moves a container's segment to the others of its version, and joins them if it was the last.
-collect_segment() {
-  local LC_ALL=C member comment fields='(\\{.*"size":([0-9]+)),"offset":[0-9]+(.*)' version bytes
-  member=./$(tar --list --file "$1" --quoting-style=literal | head -n -1)
-  [[ $member =~ \\.segment/[0-9]{20}$ && -f $member ]] || return 0
-  comment=$(head -c $((512 + 8#$(head -c 135 "$1" | tail -c 11))) "$1" | tail -n 1)
-  [[ $comment =~ $fields && \${BASH_REMATCH[2]} != $(stat -c %s "$member") ]] || return 0
-  version=\${member%/*}/$(tr -cd 'a-zA-Z0-9' <<<"\${BASH_REMATCH[1]}\${BASH_REMATCH[3]}")
-  bytes=\${BASH_REMATCH[2]}
-  if [[ $comment =~ \\"stored\\":([0-9]+) ]]; then bytes=\${BASH_REMATCH[1]}; fi
-  mkdir -p "$version" && mv "$member" "$version" || return
-  if (($(stat --printf '%s+' "$version"/*) 0 == bytes)); then join_version "$version"; fi
-}
-
-mkdir recovered && cd recovered
-for container in /archive/c/*.tar; do
-  tar --extract --file "$container" --numeric-owner --xattrs --xattrs-include='*' &&
-    sha256sum --check --quiet .scoutfs-archive/*.sha256 && collect_segment "$container"
-  rm -rf .scoutfs-archive
-done
-find . -path '*.segment/ino*' -prune -printf 'not joined: %p\\n'
-`;
+import { RECIPE } from './recipe.js';
 
 export const TARGET_README = `\
 ${README_TITLE}
 Do not change or remove anything here: for many files, this may be the only copy.
 
   scoutfs-archive.json   identifies the archive; without it the target counts as down
-  c/*.tar                containers: file data, as POSIX pax tar files
+  c/*                    containers: file data, as POSIX pax tar files
   n/*                    the catalogue: names and attributes, as gzipped JSON lines
   d/*                    optional metadata dumps of the volume
+
+Objects that end in .age are encrypted (age-encryption.org/v1). Their identities are in the
+recovery kit, in the lines with AGE-SECRET-KEY-1. The script below reads them from there. For age
+itself, run: umask 077; grep -o 'AGE-SECRET-KEY-1[0-9A-Z]*' KIT >identities
 
 To recover the whole file system, mount an empty scoutfs volume and run
 "scoutfs archive rebuild POLICY" with a policy that names this target.
 
-To recover files without scoutfs, run this in bash, with GNU tar, coreutils and find.
-Replace /archive by the directory that has this file.
+To recover the files without scoutfs, save this script, and run it with bash as root. It needs
+GNU tar, jq, gzip, coreutils, grep and find; age for an encrypted target; and setfattr for ACLs
+and xattrs. Set "target" to the absolute path of the directory that has this file, with a final
+slash, and "kit" to that of the recovery kit. Download a bucket first.
 
-${TAR_RECIPE.replace(/^(?=.)/gm, '  ')}
-A member that has no line in the checksum file changed while it was copied; do not use it.
-A member has the path that the file had when it was copied; later renames and deletions are
-only in the catalogue. The name of a container begins with its creation time, so a later
-version of a path replaces an earlier one.
+${RECIPE.replace(/^(?=.)/gm, '  ')}
+The result is recovered/tree: the newest tree in the catalogue, with its directories, files, hard
+links, symlinks, FIFOs and devices, and their owners, modes and mtimes. Only root can enter
+"recovered", so move the tree to its place when you have checked it. The script checks the SHA-256
+of all data. It names each entry that it cannot recover, and then exits with 1.
 
-A large file is stored in segments named PATH.segment/OFFSET, each in its own container.
-A segment that is only a hole is left out. Do not join segments by their names alone: they
-can belong to different versions. The script joins a version when it has all its segments.
-It lists the others as "not joined"; PATH is then the newest complete version, if any.
-"join_version DIRECTORY" joins one of them anyway, with zeros for the missing segments.
+It does not recover:
+- changes after this target's last catalogue part, deleted files, and earlier versions
+- changes in a history that a recovery has left behind (an "open tip")
+- a file whose latest contents are not on this target. If its catalogue entry has an older
+  version, that is left in recovered/inodes. Try another target.
+- sockets, atimes, ctimes, creation times, project ids, retention, quota rules, scoutfs.* xattrs
+- ACLs and xattrs, if setfattr is missing or fails. An entry that loses its ACL is accessible only
+  to its owner.
+
+It does not detect objects that were forged by someone who can write to this target.
+
+To get other versions, or if the catalogue is lost, extract single containers. Decrypt and
+decompress them first if their names end in .age or .gz. Keep the result private: a container has
+no directories, so tar would let every user into them.
+
+  mkdir -m 700 private && cd private &&
+    tar --extract --file "$container" --numeric-owner --xattrs --xattrs-include='*' &&
+    sha256sum --check --quiet .scoutfs-archive/*.sha256 && rm -r .scoutfs-archive
+
+The name of a container begins with its creation time. A member has the path that the file had
+when it was copied. One without a line in the checksum file changed while it was copied; do not
+use it. A large file is stored in segments named PATH.segment/OFFSET, each in its own container,
+and holes are left out. Join only segments whose pax comments differ in nothing but the offset.
 `;
-
-/** The text for a target of this form. */
-export function readmeOf(form: Form): string {
-  if (form === 'plain') return TARGET_README;
-  const [suffix, decrypt] = form === 'encrypted'
-    ? ['.gz.age', 'age --decrypt --identity KEY-FILE'] : ['.gz', 'cat'];
-  return `${TARGET_README}
-The containers on this target are ${form}${form === 'encrypted'
-  ? ', and so is the catalogue (age-encryption.org/v1)' : ''}.
-Before you run the script, decode them from this directory into /archive:
-
-  mkdir -p /archive/c
-  for object in c/*.tar${suffix}; do
-    ${decrypt} "$object" | gzip --decompress >"/archive/\${object%${suffix}}"
-  done
-`;
-}

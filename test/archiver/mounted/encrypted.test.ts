@@ -21,7 +21,6 @@ import { ODD_NAMES, below, bytesOf, describeTree, makeTree } from '../catalogue/
 import { skipWithoutGarage, startGarage } from '../../lib/garage.js';
 import type { Result } from '../../lib/mounted.js';
 import { sh, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
-import { repoDir } from '../../lib/shared.js';
 
 const skip = skipWithoutFuse() || skipWithoutGarage() || skipWithout('age');
 const MIB = 2 ** 20;
@@ -223,27 +222,13 @@ t.test('an encrypted and compressed bucket', { skip }, async (t) => {
     t.ok(Buffer.concat(stored).length < 2 * MIB, 'the 3 MB of text and the holes are compressed');
   });
 
-  await t.test('the recovery procedure in the manual', async (t) => {
-    const page = fs.readFileSync(join(repoDir, 'docs', 'encryption.md'), 'utf8');
-    const recipe = /^for object in [^`]*/m.exec(page)?.[0] ?? 'false';
-    t.strictSame(runRecipe(recipe, site), { status: 0, out: '', err: '' });
-    t.strictSame(contentsOf(site, paths), contents);
-    const segments = join(site, `${SEGMENTED.path}.segment`);
-    const names = fs.readdirSync(segments);
-    t.ok(names.length > 1, 'the sparse file has several segments');
-    const joined = Buffer.alloc(SEGMENTED.size);
-    for (const name of names) fs.readFileSync(join(segments, name)).copy(joined, Number(name));
-    t.equal(createHash('sha256').update(joined).digest('hex'), segmented[SEGMENTED.path]);
-  });
-
   await t.test("the recovery procedure in the target's README.txt", async (t) => {
     const readme = fs.readFileSync(join(bucket, 'README.txt'), 'utf8');
-    const block = (pattern: RegExp): string => (pattern.exec(readme)?.[0] ?? 'false')
-      .replaceAll('/archive/', `${rig.dir}/decoded/`).replace('KEY-FILE', recovery.file);
-    t.strictSame([runRecipe(block(/^ {2}mkdir -p \/archive.*?^ {2}done$/ms), bucket),
-      runRecipe(block(/^ {2}# Joins .*?^ {2}find .*?$/ms), rig.dir)],
-    Array(2).fill({ status: 0, out: '', err: '' }));
-    const recovered = join(rig.dir, 'recovered');
+    const script = (/^ {2}target=.*?^ {2}exit .*?$/ms.exec(readme)?.[0] ?? 'false')
+      .replace('/archive/', `${bucket}/`).replace('/root/recovery.kit', recovery.file);
+    const { err } = runRecipe(script, rig.dir);
+    t.equal(err.replace(/^.*socket.*: cannot create it\n/m, ''), '');
+    const recovered = join(rig.dir, 'recovered', 'tree');
     t.strictSame(contentsOf(recovered, [...paths, SEGMENTED.path]), { ...contents, ...segmented });
     t.equal(sh(`getfattr --only-values -n ${XATTR.name} confidential/salaries.csv`, recovered),
       XATTR.value);
