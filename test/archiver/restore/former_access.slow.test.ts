@@ -9,7 +9,11 @@ import type { Batch } from '../../../host/archiver/catalogue/journal.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import type { Report } from '../../../host/archiver/restore/report.js';
 import { DIR, deleted, line } from '../catalogue/crafted.js';
+import { ONE, Scene } from '../scene.js';
+import type { SimCluster, SimMount } from '../sim_cluster.js';
+import { loadDump } from '../sim_tree.js';
 import { Archive, archived, file, recordOf, xattr } from './archive.js';
+import { adoptIn, put, rebuildIn, restoreIn } from './site.js';
 
 const UID = process.getuid?.() ?? 0;
 const mode = (bits: number): Partial<InodeLine> => ({ mode: 0o100000 | bits });
@@ -137,4 +141,44 @@ t.test('files of a private directory', async (t) => {
   await expectMode(t, a, 'moved', 0o600, true);
   t.strictSame(closed((await a.rebuild()).report).sort(),
     ['d/linked', 'link', 'moved', 'opened/f']);
+});
+
+t.test('a secret that was removed before the file was shared, on every route', async (t) => {
+  const s = await Scene.start(`${ONE}after: 1h\n`);
+  const chmod = (path: string, bits: number): void => {
+    Object.assign(s.mount.dirty(s.mount.find(path).ino), mode(bits));
+  };
+  const dump = (): SimCluster => {
+    s.cluster.commitAll();
+    return s.cluster.clone();
+  };
+  await s.once();
+  const dumps = [dump()];
+  await put(s.mount, { config: 'swordfish', shared: 'first' });
+  chmod('config', 0o600);
+  chmod('shared', 0o660);
+  await s.once();
+  await s.clock.advance(7_200_000);
+  await s.once();
+  dumps.push(dump());
+
+  await put(s.mount, { config: 'removed', shared: 'second' });
+  chmod('config', 0o644);
+  await s.clock.advance(1000);
+  await s.once();
+  dumps.push(dump());
+
+  const expectModes = (mount: SimMount, route: string): void => {
+    t.strictSame(['config', 'shared'].map((path) => mount.find(path))
+      .map(({ size, mode: bits }) => [size, bits & 0o777]), [[9, 0o600], [5, 0o660]], route);
+  };
+  expectModes((await rebuildIn(s)).mount, 'rebuild');
+  for (const [nr, each] of dumps.entries()) {
+    const mount = loadDump(each, { offline: true }).mount();
+    await adoptIn(s, mount, { rollForward: true });
+    expectModes(mount, `roll-forward of dump ${nr}`);
+  }
+  for (const path of ['config', 'shared']) s.mount.unlink(path);
+  await restoreIn(s, '/');
+  expectModes(s.mount, 'restore');
 });
