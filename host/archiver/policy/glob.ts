@@ -4,8 +4,13 @@
  * Users choose the names that are matched, and a backtracking matcher takes minutes for a name of
  * 250 underscores. A pattern therefore becomes an automaton whose states all advance together.
  *
- * Invariant: a match takes at most the path's length times the pattern's length in steps.
+ * Invariants
+ *   - the steps of a match are proportional to the path's length times the pattern's length
+ *   - a path that matches in Unicode's composed form (NFC) matches in every spelling, such as the
+ *     decomposed one of macOS
+ *   - a path that matches as it is spelled always matches, so no stored rule loses a file
  */
+const NON_ASCII = /[\x80-\uffff]/;
 const SLASH = 0x2f;
 const POSIX_CLASSES: Readonly<Record<string, RegExp>> = {
   alnum: /[a-zA-Z0-9]/, alpha: /[a-zA-Z]/, ascii: /\p{ASCII}/u, blank: /[ \t]/, cntrl: /\p{Cc}/u,
@@ -140,8 +145,8 @@ export function dependsOnDirectories(pattern: string): boolean {
   return !isAnyPath && !isAnyDirectory;
 }
 
-/** Compiles a pattern for whole paths. @throws SyntaxError */
-export function globMatcher(pattern: string): (path: string) => boolean {
+/** @throws SyntaxError */
+function exactMatcher(pattern: string): (path: string) => boolean {
   const end = state(null);
   const start = new Parser(pattern).pieces(false, true)(end);
   let step = 0;
@@ -168,4 +173,30 @@ export function globMatcher(pattern: string): (path: string) => boolean {
     }
     return end.step === step;
   };
+}
+
+export const composedOf = (text: string): string =>
+  (NON_ASCII.test(text) ? text.normalize('NFC') : text);
+
+function composedMatcher(pattern: string): ((path: string) => boolean) | null {
+  try {
+    return composedOf(pattern) === pattern ? null : exactMatcher(composedOf(pattern));
+  } catch {
+    // NFC replaces some characters, which can turn a valid range into a descending one.
+    return null;
+  }
+}
+
+/**
+ * Compiles a pattern for whole paths. A caller with many patterns can compose each path once.
+ * @throws SyntaxError
+ */
+export function globMatcher(pattern: string): (path: string, composed?: string) => boolean {
+  const matches = exactMatcher(pattern);
+  const matchesComposed = composedMatcher(pattern);
+  if (matchesComposed === null) {
+    return (path, composed = composedOf(path)) =>
+      matches(path) || (composed !== path && matches(composed));
+  }
+  return (path, composed = composedOf(path)) => matches(path) || matchesComposed(composed);
 }

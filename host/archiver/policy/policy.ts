@@ -11,7 +11,7 @@
  */
 import { assert } from '../../observe/errors.js';
 import type { DumpsSpec } from './dumps.js';
-import { globMatcher } from './glob.js';
+import { composedOf, globMatcher } from './glob.js';
 import type { ThawSpec } from './thaw.js';
 import type { Users } from './users.js';
 
@@ -206,15 +206,15 @@ export interface Placement {
   release: boolean;
 }
 
-function compileRule(rule: Rule): (path: string, file: FileFacts) => boolean {
+function compileRule(rule: Rule): (path: string, composed: string, file: FileFacts) => boolean {
   const globs = rule.match?.map(globMatcher);
-  return (path, file) =>
+  return (path, composed, file) =>
     (rule.larger === undefined || file.size > rule.larger) &&
     (rule.smaller === undefined || file.size < rule.smaller) &&
     (rule.uid?.includes(file.uid) ?? true) &&
     (rule.gid?.includes(file.gid) ?? true) &&
     (rule.project?.includes(String(file.project)) ?? true) &&
-    (globs?.some((matches) => matches(path)) ?? true);
+    (globs?.some((matches) => matches(path, composed)) ?? true);
 }
 
 /**
@@ -225,7 +225,8 @@ export function compileRules(policy: Policy): (file: FileFacts) => Placement {
   const tests = policy.rules.map(compileRule);
   const ruleOf = (bytes: Uint8Array, file: FileFacts): number => {
     const path = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString();
-    return tests.findIndex((matches) => matches(path, file));
+    const composed = composedOf(path);
+    return tests.findIndex((matches) => matches(path, composed, file));
   };
   const placementOf = (indexes: ReadonlySet<number>): Placement => {
     assert(!indexes.has(-1), 'the last rule matches every file');
