@@ -99,7 +99,8 @@ t.test('no volume is overwritten, and other data only with --force', async (t) =
 t.test('only what cannot be known is asked', async (t) => {
   const asked = (situation: Route['situation'], lease: string | null, unreachable: string[],
     answers: Partial<Answers> = {}): string =>
-    openQuestions({ situation, volume: 'keep', files: 'adopt' }, { lease, unreachable, hasOpenTips: false },
+    openQuestions({ situation, volume: 'keep', files: 'adopt' },
+      { lease, unreachable, hasOpenTips: false, hasOldPolicy: false },
       { isOriginalGone: false, lostTargets: [], rollback: null, ...answers })
       .map(({ advice }) => /--[a-z-]+( far)?/.exec(advice)?.[0]).join();
 

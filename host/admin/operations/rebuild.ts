@@ -9,9 +9,11 @@ import { recordKit } from '../archive/kit_file.js';
 import type { CatalogueFacts } from './catalogue_facts.js';
 import { catalogueFacts } from './catalogue_facts.js';
 import type { ArchiveHost, PolicyOrKit } from './host.js';
+import type { OldPolicyOptions } from './old_policy.js';
+import { checkKitPolicy } from './old_policy.js';
 
 export interface RebuildOptions
-  extends Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
+  extends OldPolicyOptions, Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
   /** Makes a trial volume, which never writes to a target. */
   drill?: boolean;
 }
@@ -33,6 +35,7 @@ export async function rebuildVolume(host: ArchiveHost, file: PolicyOrKit,
   if (kit !== null) host.installKit(kit);
   await using recovery = await Recovery.open(host.recoveryEffects(), policy, kit?.archiveId ?? null,
     { ...options, revision: kit?.revision });
+  if (kit !== null && !drill) await checkKitPolicy(recovery, kit, options);
   await using top = await host.openRoot();
   const rebuilt = await rebuild(recovery, host.volume, text, top, { drill });
   recovery.progress.stop();

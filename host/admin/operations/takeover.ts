@@ -11,6 +11,8 @@ import { openOwnTargets, withPaths } from './adopt.js';
 import { catalogueFacts } from './catalogue_facts.js';
 import type { ArchiveHost } from './host.js';
 import { holdText, keepChangeText } from './keep_text.js';
+import type { OldPolicyOptions } from './old_policy.js';
+import { checkVolumePolicy } from './old_policy.js';
 
 export interface TakenOverVolume {
   status: Adoption['status'];
@@ -40,11 +42,12 @@ async function warnOfShorterKeep(ctx: Context): Promise<void> {
 
 /** @param options `force` takes the archive although its owner has a lease */
 export async function takeOverVolume(host: ArchiveHost,
-  options: { force: boolean; allowGaps: boolean } &
+  options: { force: boolean; allowGaps: boolean } & OldPolicyOptions &
     Pick<AdoptOptions, 'mayDeferWrites' | 'keepsUnverified'>,
   listeners: AdoptListeners): Promise<TakenOverVolume> {
   await using ctx = await Context.open(host.effects(), { mode: 'command' });
   await using recovery = await openOwnTargets(host, ctx, options.allowGaps);
+  await checkVolumePolicy(recovery, ctx, options);
   await using root = await host.openRoot();
 
   const { isChanged, adopted, openTips, writeError } =

@@ -14,6 +14,7 @@ import { installKit, planInstall, readKit } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { policyOfKit } from '../operations/host.js';
 import { LossReport } from '../operations/loss_report.js';
+import { OLD_KIT_FACT, revisionAfterKit } from '../operations/old_policy.js';
 import { rebuildVolume } from '../operations/rebuild.js';
 import { operate } from '../operations/site.js';
 import { accessText, kitTitle, openTipAdvice, rebuildSummary } from '../operations/summaries.js';
@@ -50,10 +51,10 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
   const result = await operate(site, (host) => rebuildVolume(host, policyOfKit(kit), { drill }))
     .catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
-      // This is not an option of setup.
-      const command = `"scoutfs archive rebuild --allow-gaps -p ${shellWord(s.dir)} ${
-        shellWord(kitPath)}${drill ? ' --drill' : ''}"`;
-      throw errnoError(errno, message.replace('--allow-gaps', () => command));
+      // These are not options of setup.
+      const command = (option: string): string => `"scoutfs archive rebuild ${option} -p ${
+        shellWord(s.dir)} ${shellWord(kitPath)}${drill ? ' --drill' : ''}"`;
+      throw errnoError(errno, message.replace(/--allow-gaps|--old-policy/, command));
     });
 
   // A later step starts the agent, and the summary names the owner.
@@ -107,6 +108,10 @@ async function checkKitReads(s: Setup, kit: Kit, kitPath: string): Promise<void>
   const lines = targets.map((access) => accessText(kit, access));
   if (targets.every(({ partMs }) => partMs === null)) {
     refuseWithoutCatalogue(kit, kitPath, lines.join('; '));
+  }
+  if (!s.args.flag('drill') && revisionAfterKit(recovery, kit) !== null) {
+    refuse(`${OLD_KIT_FACT}: use the newest recovery kit, or accept that policy with "scoutfs `
+      + `recover --old-policy ${shellWord(kitPath)} ${shellWord(s.dir)}"`);
   }
   for (const line of [kitTitle(kit, recovery.store.archive), ...lines]) s.io.out(line);
 }

@@ -7,9 +7,11 @@
  */
 import type { OwnerRecord } from '../catalogue/owner_record.js';
 import { currentRecords } from '../catalogue/owner_record.js';
+import { whyRetired } from '../catalogue/ownership.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Policy } from '../policy/policy.js';
-import { digestOf, newestStamp, stampOf, targetsDigestOf } from '../policy/revision.js';
+import type { Revised } from '../policy/revision.js';
+import { digestOf, newestStamp, targetsDigestOf } from '../policy/revision.js';
 
 export interface Outdated {
   /** With the remedy. */
@@ -26,6 +28,20 @@ function isInUseSince(record: OwnerRecord, retired: OwnerRecord): boolean {
   return record.epoch > retired.epoch || record.serial >= retired.serial;
 }
 
+function isReplacedBy(seen: Revised, policy: Policy, revision: number): boolean {
+  return revision > 0 && seen.revision > revision && seen.policyDigest !== digestOf(policy);
+}
+
+/**
+ * The revision that a volume would undo if it continued the archive with this policy.
+ * @returns null also if all targets are retired, because no volume may write to them
+ */
+export function laterRevision(store: PartStore, policy: Policy, revision: number): number | null {
+  if (whyRetired(store, revision) !== null) return null;
+  const seen = newestStamp(currentRecords(store));
+  return isReplacedBy(seen, policy, revision) ? seen.revision : null;
+}
+
 /** @param revision of `policy`; 0 if it has none */
 export function findOutdated(store: PartStore, policy: Policy, revision: number): Outdated | null {
   const records = currentRecords(store);
@@ -38,9 +54,7 @@ export function findOutdated(store: PartStore, policy: Policy, revision: number)
   }
 
   const seen = newestStamp(records);
-  const isReplaced = revision > 0 && seen.revision > revision &&
-    seen.policyDigest !== stampOf(policy, revision).policyDigest;
-  if (!isReplaced) return null;
+  if (!isReplacedBy(seen, policy, revision)) return null;
 
   const inUse = policy.targets.map(({ name }) => name).filter((n) => !retiredNames.includes(n));
   const mayHideFiles = targetsDigestOf(inUse) !== seen.targetsDigest;

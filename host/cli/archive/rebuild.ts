@@ -2,21 +2,23 @@
  * `scoutfs archive rebuild`: the options and the output of `admin/operations/rebuild.ts`.
  */
 import { readPolicyOrKit } from '../../admin/archive/kit_file.js';
+import { OLD_POLICY } from '../../admin/operations/old_policy.js';
 import { rebuildVolume } from '../../admin/operations/rebuild.js';
 import { openTipAdvice, rebuildSummary } from '../../admin/operations/summaries.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { hostOf } from './host.js';
 import {
-  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, recoveryOptions,
-  tipsJson,
+  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, oldPolicyOptions,
+  recoveryOptions, tipsJson,
 } from './recovery.js';
 import { archiveCommand, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const file = readPolicyOrKit(args.positional(0), io);
   await using volume = await openVolume(args);
-  const options = { ...recoveryOptions(args, io), drill: args.flag('drill') };
+  const options =
+    { ...recoveryOptions(args, io), ...oldPolicyOptions(args), drill: args.flag('drill') };
 
   const rebuilt = await rebuildVolume(hostOf(volume, io), file, options);
 
@@ -37,7 +39,7 @@ export const rebuildCommand = archiveCommand({
   name: 'rebuild',
   args: ['POLICY-FILE'],
   description: 'Fill an empty volume from the targets of a policy or recovery kit',
-  options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION,
+  options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, OLD_POLICY,
     { long: 'drill', description: 'Make a trial volume, which never writes to a target' }],
   printsAdvice: true,
   run,

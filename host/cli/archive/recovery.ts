@@ -7,6 +7,8 @@ import type { ToolIo } from '../../admin/io.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import type { CatalogueFacts } from '../../admin/operations/catalogue_facts.js';
 import { openKitTargets } from '../../admin/operations/host.js';
+import type { OldPolicyOptions } from '../../admin/operations/old_policy.js';
+import { ACCEPT_OLD_POLICY, OLD_POLICY } from '../../admin/operations/old_policy.js';
 import type { Chain, PartName, RecoveryEffects, RecoveryOptions } from '../../archiver.js';
 import { Recovery, numberOfId, openTarget, parseDuration } from '../../archiver.js';
 import { realPipeline } from '../../env/pipeline/real.js';
@@ -75,6 +77,10 @@ Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
     allowGaps: args.flag('allow-gaps'),
     onlyConsistent: args.flag('consistent'),
   };
+}
+
+export function oldPolicyOptions(args: Args): OldPolicyOptions {
+  return args.flag(OLD_POLICY.long) ? ACCEPT_OLD_POLICY : {};
 }
 
 /** Opens the targets of a policy file or a recovery kit. It changes nothing on this host. */

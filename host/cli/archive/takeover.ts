@@ -1,6 +1,7 @@
 /**
  * `scoutfs archive takeover`: the options and the output of `admin/operations/takeover.ts`.
  */
+import { OLD_POLICY } from '../../admin/operations/old_policy.js';
 import { openTipWarning } from '../../admin/operations/summaries.js';
 import { takeOverVolume } from '../../admin/operations/takeover.js';
 import type { MountedVolume } from '../../archiver.js';
@@ -8,12 +9,12 @@ import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';
 import { startAgentUnit } from './agent_unit.js';
 import { hostOf } from './host.js';
-import { ADOPT_GAPS_OPTION, UNVERIFIED_OPTION, tipsJson } from './recovery.js';
+import { ADOPT_GAPS_OPTION, UNVERIFIED_OPTION, oldPolicyOptions, tipsJson } from './recovery.js';
 import { archiveCommand, withVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo, volume: MountedVolume): Promise<number> {
   const options = { force: args.flag('force'), allowGaps: args.flag('allow-gaps'),
-    keepsUnverified: args.flag('keep-unverified') };
+    keepsUnverified: args.flag('keep-unverified'), ...oldPolicyOptions(args) };
   const output = new AdoptOutput(io);
   const { status, isChanged, adoption, openTips } =
     await takeOverVolume(hostOf(volume, io), options, output);
@@ -39,6 +40,7 @@ export const takeoverCommand = archiveCommand({
     { short: 'f', long: 'force', description: 'Take the archive although its owner has a lease' },
     ADOPT_GAPS_OPTION,
     UNVERIFIED_OPTION,
+    OLD_POLICY,
   ],
   printsAdvice: true,
   run: (args, io) => withVolume(args, (volume) => run(args, io, volume)),

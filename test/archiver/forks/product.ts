@@ -9,6 +9,7 @@ import assert from 'node:assert/strict';
 import { adoptVolume } from '../../../host/admin/operations/adopt.js';
 import { openKitTargets } from '../../../host/admin/operations/host.js';
 import { initVolume } from '../../../host/admin/operations/init.js';
+import { ACCEPT_OLD_POLICY } from '../../../host/admin/operations/old_policy.js';
 import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
 import { restoreFiles } from '../../../host/admin/operations/restore.js';
 import { discardChanges, takeOverVolume } from '../../../host/admin/operations/takeover.js';
@@ -169,7 +170,7 @@ export function status(world: World): Promise<Outcome> {
 
 export function rebuild(world: World, kit: Kit, atMs?: number): Promise<Outcome> {
   return runProcess(world, `rebuild KIT${atOption(atMs)}`, async (effects) =>
-    (await rebuildVolume(hostOf(effects), fileOf(kit), { atMs })).status);
+    (await rebuildVolume(hostOf(effects), fileOf(kit), { atMs, ...ACCEPT_OLD_POLICY })).status);
 }
 
 /** `restore --policy KIT / --to to`. The directory `to` is in the returned file system. */
@@ -198,7 +199,8 @@ Promise<Outcome> {
 
   return runProcess(world, `adopt KIT${options}`, async (effects) => {
     const output = outputOf(effects);
-    const adopted = await adoptVolume(hostOf(effects), fileOf(world.kit), o, output);
+    const adopted = await adoptVolume(hostOf(effects), fileOf(world.kit),
+      { ...o, ...ACCEPT_OLD_POLICY }, output);
     output.finish(adopted, rollForward);
     return adopted.status;
   });
@@ -210,7 +212,8 @@ Promise<Outcome> {
 
   return runProcess(world, `takeover${options}`, async (effects) => {
     const output = outputOf(effects);
-    const { adoption, status } = await takeOverVolume(hostOf(effects), o, output);
+    const { adoption, status } =
+      await takeOverVolume(hostOf(effects), { ...o, ...ACCEPT_OLD_POLICY }, output);
     if (adoption !== null) output.finish(adoption, false);
     return status;
   });

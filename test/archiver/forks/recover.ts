@@ -92,7 +92,8 @@ async function makePlan(world: World, effects: Effects, request: Request): Promi
   const facts = { ...await factsOf(world, effects, request, archive), hasOpenTips };
   const route = orRefuse(chooseRoute(facts, { force: false, hasTime: at !== null }));
   const answers = { isOriginalGone: true, lostTargets: archive.unreachable,
-    rollback: request.rollback, keepsUnverified: request.keepsUnverified === true };
+    rollback: request.rollback, keepsUnverified: request.keepsUnverified === true,
+    acceptsOldPolicy: true };
   orRefuse(checkAnswers(route, hasOpenTips, answers));
 
   const journal: Planned['journal'] = {

@@ -58,7 +58,7 @@ t.test('adopt uses the target with the newest parts', { skip, timeout: TIMEOUT_M
   t.match(rig.archive('adopt', kit),
     { status: 1, err: /old has the only copy of 1 version.*"deleted".*--allow-gaps/ });
   const accepted = rig.without('old',
-    () => rig.archive('adopt', '--roll-forward', '--allow-gaps', '--json', kit));
+    () => rig.archive('adopt', '--roll-forward', '--allow-gaps', '--old-policy', '--json', kit));
   t.match(accepted, { status: 1, err: /"deleted".*stored the given policy/s });
   t.match(JSON.parse(accepted.out), { losses: [/"deleted"/] });
   t.equal(rig.read('created'), numbers(4));

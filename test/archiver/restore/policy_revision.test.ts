@@ -3,8 +3,14 @@
  * kit or a policy file is outdated. The oracle is prepare.md.
  */
 import t from 'tap';
+import { adoptVolume } from '../../../host/admin/operations/adopt.js';
+import { policyOfKit } from '../../../host/admin/operations/host.js';
+import { ACCEPT_OLD_POLICY } from '../../../host/admin/operations/old_policy.js';
+import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
+import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import { checkPolicyChange, forgetTarget, readPolicy, storePolicy }
   from '../../../host/archiver/commands/setup.js';
+import { recordOwner } from '../../../host/archiver/keeper/owner_renewal.js';
 import { applyGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
@@ -16,8 +22,9 @@ import { KEYS } from '../codec_rig.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
+import { listenersOf } from '../sim_host.js';
 import { loadDump, simFileSystem, simRoot } from '../sim_tree.js';
-import { adoptIn, archive, discard, put, takeover, textsOf, treeOf } from './site.js';
+import { adoptIn, archive, discard, operation, put, takeover, textsOf, treeOf } from './site.js';
 
 const NEAR = ONE + ON_DEMAND;
 const BOTH = TWO + ON_DEMAND;
@@ -147,6 +154,58 @@ for (const form of ['kit', 'policy file']) {
     t.strictSame(await kitOf(s, dump), kit, 'the kit stays up to date');
   });
 }
+
+const fileOf = (kit: Kit) => policyOfKit({ ...policyOf(kit), ...kit, archiveId: null, createdMs: 0,
+  files: [], spare: [] });
+
+for (const what of ['key', 'keep']) {
+  void t.test(`no step revives a withdrawn ${what} unasked`, async (t) => {
+    const s = await started(encrypted(0));
+    const [oldKit, dump] = [await kitOf(s), dumpOf(s)];
+    await change(s, what === 'keep' ? encrypted(0) + FOREVER
+      : encrypted(0).replace(KEYS[1].recipient, KEYS[2].recipient));
+    const rebuildWith = (kit: Kit, o = {}): Promise<unknown> => operation(s,
+      new SimCluster(s.clock, 2n).mount().volume(), {}, (h) => rebuildVolume(h, fileOf(kit), o));
+    const options = { rollForward: true, allowGaps: false, force: true };
+    const adoptWith = (kit: Kit | null): Promise<unknown> => operation(s, dump.volume(), {},
+      (h) => adoptVolume(h, kit && fileOf(kit), options, listenersOf()));
+    const takeOver = (): Promise<unknown> =>
+      operation(s, dump.volume(), {}, (h) => takeOverVolume(h, options, listenersOf()));
+
+    const keys = [...s.near.objects.keys()];
+    const refusal = /outdated policy.*newest recovery kit.*--old-policy/;
+    await t.rejects(rebuildWith(oldKit), refusal);
+    await t.rejects(rebuildWith({ text: oldKit.text }), refusal, 'a kit of release 0.4.0');
+    await t.rejects(adoptWith(oldKit), refusal);
+    await t.rejects(adoptWith(null), refusal);
+    await t.rejects(takeOver(), refusal);
+    await t.resolves(rebuildWith(oldKit, { drill: true }));
+    await t.resolves(rebuildWith(oldKit, ACCEPT_OLD_POLICY));
+    t.strictSame([...s.near.objects.keys()], keys);
+
+    const kit = await kitOf(s);
+    await adoptWith(kit);
+    await t.resolves(adoptWith(oldKit), 'the volume has the newer policy');
+    await takeOver();
+    t.strictSame(await kitOf(s, dump), kit);
+  });
+}
+
+void t.test("the newest kit applies before a takeover from another volume's lease", async (t) => {
+  const s = await started(NEAR);
+  const dump = dumpOf(s);
+  await change(s, NEAR + FOREVER);
+  const kit = await kitOf(s);
+  const { mount } = await rebuildFrom(s, kit);
+  await takeover(s, mount.volume());
+  await s.with((ctx) => recordOwner(ctx, 'shared'), mount.volume());
+
+  const options = { rollForward: true, allowGaps: false, isOriginalGone: true };
+  await t.rejects(operation(s, dump.volume(), {},
+    (host) => adoptVolume(host, fileOf(kit), options, listenersOf())), /has a lease/);
+  await takeover(s, dump.volume(), true);
+  t.strictSame(await kitOf(s, dump), kit);
+});
 
 void t.test('the higher revision wins, in any order of commands', async (t) => {
   const s = await started(NEAR);

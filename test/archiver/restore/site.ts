@@ -1,6 +1,7 @@
 /** `restore`, `rebuild` and `adopt` as whole commands, on the mounts of a `Scene`. */
 import { adoptVolume } from '../../../host/admin/operations/adopt.js';
 import type { ArchiveHost } from '../../../host/admin/operations/host.js';
+import { ACCEPT_OLD_POLICY } from '../../../host/admin/operations/old_policy.js';
 import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
 import { restoreFiles, withStoredTargets } from '../../../host/admin/operations/restore.js';
 import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
@@ -45,7 +46,7 @@ function killable<T>(volume: SimVolume, o: Options, run: () => Promise<T>): Prom
 }
 
 /** Runs one of the product's operations. */
-function operation<T>(s: Scene, volume: SimVolume, o: Options,
+export function operation<T>(s: Scene, volume: SimVolume, o: Options,
   run: (host: ArchiveHost) => Promise<T>): Promise<T> {
   return s.clock.until(killable(volume, o, () => run(hostOf(s.effects(volume), o.err))));
 }
@@ -88,7 +89,7 @@ Promise<Adopted & { named: string[] }> {
   const listeners = listenersOf((path, what) => named.push(`${what} ${path.toString()}`));
 
   const adopted = await operation(s, mount.volume(), o, (host) =>
-    adoptVolume(host, null, options, listeners));
+    adoptVolume(host, null, { ...options, ...ACCEPT_OLD_POLICY }, listeners));
   return { ...adopted, named: named.sort() };
 }
 
@@ -179,6 +180,6 @@ export function discard(s: Scene, mount = s.mount, confirm = true): Promise<stri
 }
 
 export function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
-  return operation(s, volume, {},
-    (host) => takeOverVolume(host, { force, allowGaps: false }, listenersOf()));
+  return operation(s, volume, {}, (host) =>
+    takeOverVolume(host, { force, allowGaps: false, ...ACCEPT_OLD_POLICY }, listenersOf()));
 }

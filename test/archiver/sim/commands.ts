@@ -4,6 +4,7 @@
  */
 import { adoptVolume } from '../../../host/admin/operations/adopt.js';
 import type { ArchiveHost } from '../../../host/admin/operations/host.js';
+import { ACCEPT_OLD_POLICY } from '../../../host/admin/operations/old_policy.js';
 import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
 import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
@@ -165,7 +166,7 @@ export class Commands {
     const allowGaps = survivors.length < history.layout.targets.length;
 
     return this.operation(async (host) => {
-      await takeOverVolume(host, { force: true, allowGaps }, listenersOf());
+      await takeOverVolume(host, { force: true, allowGaps, ...ACCEPT_OLD_POLICY }, listenersOf());
       // A rebuild from a catalogue with gaps leaves its tip open.
       await discardAll(host);
     });
@@ -226,7 +227,8 @@ export class Commands {
     });
 
     const { status, chain, rolledForward } = await adoptVolume(host, null,
-      { allowGaps: true, rollForward }, { ...listeners, onNewer: () => undefined });
+      { allowGaps: true, rollForward, ...ACCEPT_OLD_POLICY },
+      { ...listeners, onNewer: () => undefined });
     effects.volume.onStep = null;
     // The simulation continues with the dump's tree.
     if (!rollForward) await discardAll(host);

@@ -8,6 +8,7 @@
 import type { AdoptListeners } from '../../../host/admin/operations/adopt.js';
 import { adoptVolume } from '../../../host/admin/operations/adopt.js';
 import { initVolume } from '../../../host/admin/operations/init.js';
+import { ACCEPT_OLD_POLICY } from '../../../host/admin/operations/old_policy.js';
 import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
 import { takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import * as archiver from '../../../host/archiver.js';
@@ -247,14 +248,16 @@ export class Product {
   async adopt(rollForward: boolean): Promise<Set<string>> {
     const named = new Set<string>();
     await this.process(`adopt${rollForward ? ' --roll-forward' : ''}`, (effects) =>
-      adoptVolume(hostOf(effects), null, { rollForward, allowGaps: false }, this.tracing(named)));
+      adoptVolume(hostOf(effects), null, { rollForward, allowGaps: false, ...ACCEPT_OLD_POLICY },
+        this.tracing(named)));
     return named;
   }
 
   /** `takeover [--force]`, and `recover --discard` for what the volume lacks. */
   async takeover(force = false): Promise<void> {
     await this.process(`takeover${force ? ' --force' : ''}`, (effects) =>
-      takeOverVolume(hostOf(effects), { force, allowGaps: false }, this.tracing()));
+      takeOverVolume(hostOf(effects), { force, allowGaps: false, ...ACCEPT_OLD_POLICY },
+        this.tracing()));
     await this.process('recover --discard', (effects) => discardAll(hostOf(effects)));
   }
 
