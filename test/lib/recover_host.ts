@@ -160,7 +160,7 @@ node --input-type=module -e 'import * as fs from "node:fs";
     "\naws_secret_access_key = " + mock.MOCK_SECRET + "\n", { mode: 0o600 });
   console.log("http://127.0.0.1:" + s3.port + "/bucket")' >/scratch/url &
 until [ -s /scratch/url ]; do kill -0 $!; sleep 0.1; done
-TARGETS="--target $(cat /scratch/url) --region test --s3-keys /scratch/keys"
+TARGETS="--target $(cat /scratch/url) --region test --s3-keys /scratch/keys --no-encrypt"
 `;
 
 /** Replaces the directory with a fake tape library, whose program is $TAPE. */

@@ -2,16 +2,19 @@
 import t from 'tap';
 import { DISK, passes, skip, skipDisk } from './setup_script.js';
 
-t.test('a later change is not undone, and plain text is reported', { skip }, async (t) => {
+t.test('a later change is not undone, and plain text needs consent', { skip }, async (t) => {
   passes(t, String.raw`
     store() { scoutfs archive policy -p $DIR "$@" >out 2>&1 || { cat out; false; }; }
     setup 3 --encrypt $USUAL; OWN=$CONFIG/policy.yaml
 
     scoutfs archive policy -p $DIR | sed 's|^targets:|&\n  second: {folder: /backup/second}|' >new
-    store new; says '^less protection: target second .* without encryption'
-    says 'warning: target second gets plain text'
-    sed 's|/backup/second}|&\n  third: {folder: /backup/third}|' new | store - --json
+    fails store new; says 'target second would get plain text.*--no-encrypt'; absent /backup/second
+    fails store --dry-run new; says 'would get plain text'
+    store --no-encrypt new; says '^less protection: target second .* without encryption'
+    sed 's|/backup/second}|&\n  third: {folder: /backup/third}|' new | store - --no-encrypt --json
     says '"reduces_protection": ?true'
+    # The plain targets that the site has prevent no other change.
+    scoutfs archive policy -p $DIR | sed 's/^after: .*/after: 2m/' | store -
 
     sed -i 's/^after: .*/after: 1m/' $OWN
     fails store $OWN; says 'outdated.*target (second|third) .* is removed'; [ $(wc -l <out) = 1 ]

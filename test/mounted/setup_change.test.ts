@@ -53,6 +53,23 @@ t.test('a target is added to an encrypted site', { skip }, async (t) => {
     fails grep -a confidential-text uploads`);
 });
 
+t.test('a bucket gets plain text only on request', { skip }, async (t) => {
+  passes(t, String.raw`${S3}
+    keys FAR .; DEVICES="--meta /dev/meta --data /dev/data"
+    refused() { setup 1 "$@" $DIR; says 'gets plain text.*--encrypt.*--no-encrypt'; }
+    refused $DEVICES --target $URL/a --s3-keys FAR
+    echo "targets: {far: {s3: '$URL/a', keys: $PWD/FAR}}" >policy; refused $DEVICES --policy policy
+    cmp -n 1M /dev/meta /dev/zero; absent $KIT; fails test -s uploads
+
+    setup 3 $DEVICES --target $URL/a --s3-keys FAR --no-encrypt $DIR; omits 'plain text'
+    # A site of release 0.7.0 repeats its command without that option.
+    setup 3 $DEVICES --target $URL/a --s3-keys FAR $DIR
+    scoutfs umount $DIR; setup 3 $DEVICES --target $URL/a --s3-keys FAR $DIR
+
+    refused --target $URL/b --s3-keys FAR
+    setup 3 --target $URL/b --s3-keys FAR --no-encrypt $DIR`);
+});
+
 t.test('a target that was removed by mistake is added again', { skip }, async (t) => {
   passes(t, String.raw`
     setup 3 $USUAL --target second=/backup/second --encrypt
@@ -86,7 +103,7 @@ t.test('the keys of one of two buckets are rotated', { skip }, async (t) => {
   passes(t, String.raw`${S3}
     keys OLD ' a/'; keys OTHER ' b/'
     # A key for one prefix cannot read the bucket's lifecycle rules.
-    FIRST="--meta /dev/meta --data /dev/data --target $URL/a --s3-keys OLD $DIR"
+    FIRST="--meta /dev/meta --data /dev/data --target $URL/a --s3-keys OLD --no-encrypt $DIR"
     setup 1 $FIRST; says 'cannot read .* lifecycle rules.*--no-lifecycle-rules'; fails test -s uploads
     setup 3 $FIRST --no-lifecycle-rules
     setup 1 --target $URL/b --s3-keys OTHER --encrypt $DIR; says 'lifecycle rules'

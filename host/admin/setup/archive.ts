@@ -31,6 +31,7 @@ import { targetPaths } from '../archive/target_paths.js';
 import type { Kit } from '../kit/kit_format.js';
 import { initVolume } from '../operations/init.js';
 import { planRebuild, readGivenKit } from './from_kit.js';
+import { NO_ENCRYPT, checkEncryptedForSetup } from './plain_targets.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, conflict, defaultKitPathOf, futurePath, isInside, policyPathOf, refuse }
   from './plan.js';
@@ -209,6 +210,7 @@ async function createArchive(s: Setup, given: PolicyFile): Promise<void> {
 /** The refusals that an existing archive and a recovery do not get. */
 async function checkNewArchive(s: Setup, v: VolumePlan, file: PolicyFile): Promise<void> {
   if (!s.args.flag(SAME_DISK.long)) checkSeparateDisk(file.policy, null, v);
+  if (!s.args.flag(NO_ENCRYPT.long)) checkEncryptedForSetup(file.policy.targets, []);
   if (v.isNew) {
     await refuseNewMistakes(file, null, null, [{ dir: s.dir, root: '/' }]);
     return;

@@ -32,6 +32,7 @@ import {
   checkDistinct, checkLocations, checkUnclaimed, kitPathOf, presentKit, targetEffects,
 } from './archive.js';
 import { effectsWithKeys, keyFailureText } from './key_rotation.js';
+import { NO_ENCRYPT, checkEncryptedForSetup } from './plain_targets.js';
 import type { Setup, Step } from './plan.js';
 import { refuse } from './plan.js';
 import type { Fields, GivenTarget, WantedPolicy } from './policy.js';
@@ -96,6 +97,7 @@ async function siteFields(s: Setup, { targets }: Policy,
   made: Pick<WantedPolicy, 'steps' | 'spare'>): Promise<Fields> {
   const isCompressed = s.args.flag('compress') || targets.some((t) => t.compress !== undefined);
   const compression = isCompressed ? { compress: 'gzip' } : {};
+  if (s.args.flag(NO_ENCRYPT.long)) return compression;
 
   const site = targets.find(({ encrypt }) => encrypt !== undefined)?.encrypt;
   if (site === undefined) {
@@ -161,7 +163,8 @@ async function store(s: Setup, base: PolicyFile, next: PolicyFile): Promise<void
 
   // The plan has printed some of the warnings, and a later step may update the kit.
   const { warnings } = await changePolicy(ctx, volume, next, { ...s.io, err: () => undefined },
-    { ...locationOptionsOf(s.args), sameDisk: s.args.flag(SAME_DISK.long) });
+    { ...locationOptionsOf(s.args), sameDisk: s.args.flag(SAME_DISK.long),
+      noEncrypt: s.args.flag(NO_ENCRYPT.long) });
   const kitWarning = await withContext(s, (now) => outdatedKitText(now, s.dir));
   for (const text of [...warnings, ...logged]) if (text !== kitWarning) s.warn(text);
 }
@@ -195,6 +198,9 @@ async function planAdded(s: Setup, v: VolumePlan, stored: Stored, file: PolicyFi
   await checkUnclaimed(s, v, { testable: fresh, givenFiles: s3.givenFiles },
     { id: stored.id, targets: file.policy.targets });
   checkDistinct(testable);
+  if (!s.args.flag(NO_ENCRYPT.long)) {
+    checkEncryptedForSetup(next.policy.targets, file.policy.targets);
+  }
 
   const names = namesOf({ targets: testable });
   s.notes.push(`The agents now copy the existing files, also released ones, to ${names}.`);

@@ -20,6 +20,7 @@ import { checkNewFolder, checkNewPolicy, checkPolicyFile, createFolders }
 import type { ToolIo } from '../io.js';
 import { holdText, keepChangeText } from '../operations/keep_text.js';
 import { publishingTargets } from '../operations/no_targets.js';
+import { checkEncrypted, plainBucketWarnings } from './plain_targets.js';
 import { refuse } from './plan.js';
 import { recordNewDirectories } from './shared_targets.js';
 import { checkSeparateDisk, storageOf, targetFindings } from './target_checks.js';
@@ -27,6 +28,8 @@ import { checkSeparateDisk, storageOf, targetFindings } from './target_checks.js
 export interface PolicyOptions extends ChangeOptions {
   /** The administrator accepts that all copies of a file are on the volume's disk. */
   sameDisk?: boolean;
+  /** The administrator accepts that a new target gets plain text. */
+  noEncrypt?: boolean;
 }
 
 export interface ChangedPolicy {
@@ -67,7 +70,8 @@ export function warnOfOldFile({ text, origin }: PolicyFile, changes: readonly Po
  * @param stored the policy that it would replace
  */
 export async function checkTargets(volume: MountedVolume, { policy }: PolicyFile,
-  stored: Policy | null, io: ToolIo, { sameDisk = false }: PolicyOptions): Promise<string[]> {
+  stored: Policy | null, io: ToolIo, { sameDisk = false, noEncrypt = false }: PolicyOptions):
+Promise<string[]> {
   const present = stored?.targets ?? [];
   // The findings would describe the storage beneath a missing mount.
   for (const spec of policy.targets) {
@@ -78,9 +82,12 @@ export async function checkTargets(volume: MountedVolume, { policy }: PolicyFile
   const findings = targetFindings(policy.targets, present, storage);
   for (const { text, kind } of findings) if (kind === 'newFault') refuse(text);
   if (!sameDisk && storage.devices !== null) checkSeparateDisk(policy, stored, storage.devices);
+  if (!noEncrypt) checkEncrypted(policy.targets, present);
 
-  for (const { text } of findings) io.err(WARNING + text);
-  return findings.map(({ text }) => text);
+  const warnings = findings.map(({ text }) => text);
+  if (!noEncrypt) warnings.push(...plainBucketWarnings(policy.targets, present));
+  for (const text of warnings) io.err(WARNING + text);
+  return warnings;
 }
 
 export function printChanges(ctx: Context, { policy }: PolicyFile, io: ToolIo): PolicyChange[] {

@@ -7,7 +7,7 @@
  */
 import { tmpdir } from 'node:os';
 import type { MountedVolume, Policy, Rule, TargetSpec } from '../../archiver.js';
-import { conditionText, dumpSettingsOf, exposesFiles } from '../../archiver.js';
+import { conditionText, dumpSettingsOf } from '../../archiver.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
@@ -126,18 +126,6 @@ void {
   }
 }
 
-function* encryptionFindings(spec: TargetSpec, all: readonly TargetSpec[]):
-Generator<TargetFinding> {
-  if (exposesFiles(spec, all)) {
-    yield warning(`target ${spec.name} gets plain text, unlike the encrypted targets, and it `
-      + "cannot be encrypted later: replace it with a target that has their 'encrypt' and "
-      + "'identity'");
-  } else if (spec.kind === 's3' && spec.encrypt === undefined) {
-    yield warning(`target ${spec.name}: without encryption (--encrypt, or 'encrypt' in the policy) `
-      + 'the bucket gets plain text, and it cannot be encrypted later');
-  }
-}
-
 /**
  * Call `checkFoldersRespond` first.
  * @param present the targets in force. What cannot be corrected in them is not reported again.
@@ -151,10 +139,9 @@ export function targetFindings(targets: readonly TargetSpec[], present: readonly
   }
 
   for (const spec of targets) {
-    const was = present.find(({ name }) => name === spec.name);
-    if (was === undefined) findings.push(...encryptionFindings(spec, [...present, ...targets]));
     if (spec.kind !== 'folder') continue;
 
+    const was = present.find(({ name }) => name === spec.name);
     const isNew = was?.kind !== 'folder' || was.folder !== spec.folder;
     findings.push(...deviceFindings(spec, storage, isNew));
     if (storage.isCluster && isOnLocalDisk(spec.folder)) {

@@ -6,6 +6,7 @@ import { effectsOf } from '../../admin/archive/effects.js';
 import { NO_LIFECYCLE_RULES, checkNewPolicy, checkPolicyFile, locationOptionsOf, readPolicyFile }
   from '../../admin/archive/policy_file.js';
 import { keepChangeText } from '../../admin/operations/keep_text.js';
+import { NO_ENCRYPT } from '../../admin/setup/plain_targets.js';
 import type { PolicyOptions } from '../../admin/setup/policy_change.js';
 import { changePolicy, checkTargets, outdatedText, printChanges, warnOfOldFile }
   from '../../admin/setup/policy_change.js';
@@ -83,6 +84,7 @@ export const policyCommand = archiveCommand({
       description: 'Apply a shorter keep now, and give up history that a target takes with it' },
     NO_LIFECYCLE_RULES,
     SAME_DISK,
+    NO_ENCRYPT,
   ],
   examples: [
     ['Print a copy to edit', 'scoutfs archive policy -p /mnt/archive > policy.yaml'],
@@ -91,7 +93,8 @@ export const policyCommand = archiveCommand({
   run: async (args, io) => {
     const [path, confirm] = [args.optional(0), args.flag('confirm')];
     const file = path === undefined ? null : readPolicyFile(path);
-    const o = { confirm, sameDisk: args.flag(SAME_DISK.long), ...locationOptionsOf(args) };
+    const o = { confirm, sameDisk: args.flag(SAME_DISK.long),
+      noEncrypt: args.flag(NO_ENCRYPT.long), ...locationOptionsOf(args) };
     if (file !== null && args.flag('dry-run')) {
       await using volume = await openVolume(args);
       return await showDryRun(volume, file, o, io);

@@ -31,7 +31,7 @@ const doctor = (rig: SafetyRig): string => rig.scoutfs('doctor', rig.mnt).out;
 async function protect(t: Test, rig: SafetyRig, kit: string): Promise<void> {
   t.strictSame(dump(rig), { status: 3, states: [] }, 'a volume without an archive');
   t.match(doctor(rig), /dump was not uploaded to any target/);
-  rig.mustArchive('init', rig.policy);
+  rig.mustArchive('init', '--no-encrypt', rig.policy);
   rig.sh('seq 9000 >file');
   rig.mustArchive('run', '--once');
   t.match(rig.archive('kit', rig.file('kit')), { status: 1, err: /lost with the volume/ });

@@ -61,7 +61,7 @@ t.test('Object Lock', { skip: skipWithoutFuse() || skipWithoutMinio() }, async (
     };
     await rig.wipe();
     rig.writePolicy(targets);
-    rig.mustArchive('init', rig.policy);
+    rig.mustArchive('init', '--no-encrypt', rig.policy);
     await makeTree(rig.mnt, MIB);
     rig.mustArchive('run', '--once');
     // This multipart upload follows the pass that extends locks, so it must lock itself.

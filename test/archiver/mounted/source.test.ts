@@ -54,7 +54,7 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
       rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}`,
     tape: `{command: ${tape.program}, sequential: true, compress: gzip}`,
   });
-  t.match(await archive('init', '-p', rig.mnt, rig.policy), { status: 0 });
+  t.match(await archive('init', '--no-encrypt', '-p', rig.mnt, rig.policy), { status: 0 });
   await cacheMarker(tape);
 
   fs.mkdirSync(source);

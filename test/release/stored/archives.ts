@@ -14,7 +14,9 @@ const INIT = String.raw`
 init() {
   printf "targets: {$1}\n${COMMON}$2" >/root/policy.yaml
   format /dev/meta /dev/data; mount_volume /dev/meta /dev/data
-  scoutfs archive init -p $DIR /root/policy.yaml
+  # Only some releases have, and need, this option.
+  scoutfs archive init $(scoutfs archive init --help | grep -om1 -- --no-encrypt || :) \
+    -p $DIR /root/policy.yaml
 }
 run_once() { scoutfs archive run --once -p $DIR; }
 `;
