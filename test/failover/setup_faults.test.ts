@@ -116,7 +116,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     // The other directory stands for a host that lacks the new identity.
     t.match(await outcome(`sed 's/mnt-a/mnt-b/; s/^sha256:.*/sha256: edited/' *.kit >old
       scoutfs setup --from-kit old --drill ${sparseDevices('b')} /mnt/b`),
-    /setup: .*scoutfs archive rebuild --allow-gaps -p \/mnt\/b \/root\/old --drill.*\[spare]/);
+    /setup: .*scoutfs archive rebuild -p \/mnt\/b \/root\/old --drill --allow-gaps.*\[spare]/);
     t.match(await outcome('scoutfs archive kit --check old'), '[spare]');
   });
 
