@@ -3,6 +3,7 @@
  * has the plain routes, and the nightly recover_situations and recover_questions the rest.
  */
 import t from 'tap';
+import { KEYS } from '../archiver/codec_rig.js';
 import { WITH_MOCK_BUCKET, passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const skip = skipWithoutRecoverHost();
@@ -132,6 +133,29 @@ t.test('a read-only target, and a volume that upstream can mount', { skip }, asy
 
     umount /backup/near; scoutfs archive run --once -p $DIR
     works /dev/newmeta /dev/newdata`);
+});
+
+t.test('a kit from before a key was withdrawn', { skip }, async (t) => {
+  passes(t, String.raw`
+    TARGETS="$TARGETS --encrypt"; create; dump; cp /scratch/latest.dump old.dump; cp $KIT old.kit
+    # The offline key is the last recipient.
+    scoutfs archive policy -p $DIR >policy; leaver=$(grep -o 'age1[a-z0-9]*' policy | tail -n 1)
+    sed -i "s/$leaver/${KEYS[1].recipient}/" policy; scoutfs archive policy -p $DIR policy
+    scoutfs archive kit -p $DIR $KIT; late_files; archive; dump; lose_host
+    before=$(fingerprint /backup)
+
+    exits 1 scoutfs setup --from-kit old.kit $NEW $DIR; says 'outdated policy.*recover --old-policy'
+    recover 0 --dry-run --no-dump old.kit $NEW $DIR; says 'To decide: .*--old-policy'
+    recover 1 --yes --no-dump old.kit $NEW $DIR; says 'outdated policy.*--old-policy'
+    recover 1 --yes --dump old.dump old.kit $NEW $DIR; says 'outdated policy.*--old-policy'
+    [ "$(fingerprint /backup)" = "$before" ]
+    uses_leaver() { scoutfs archive policy -p $DIR | grep -c $leaver || :; }
+    recover 3 --dump old.dump $KIT $NEW $DIR; [ $(uses_leaver) = 0 ]
+
+    # The surviving volume has the newest policy.
+    lose_host; recover 3 old.kit $NEW $DIR; [ $(uses_leaver) = 0 ]
+    lose_host; blank meta data
+    recover 3 --old-policy --no-dump old.kit $OLD $DIR; [ $(uses_leaver) = 1 ]`);
 });
 
 t.test('a bucket that denies writes, before any agent has run', { skip }, async (t) => {
