@@ -41,11 +41,11 @@ async function update(ctx: Context, spec: TargetSpec): Promise<boolean> {
  * @returns the new value of `checked`
  */
 export async function updateReadmes(ctx: Context, reachable: readonly string[],
-  checked: Readonly<Record<string, string>> = {}): Promise<Record<string, string>> {
+  checked?: Readonly<Record<string, string>> | null): Promise<Record<string, string>> {
   const done: Record<string, string> = {};
   for (const { name, spec } of ctx.targets.all) {
     if (spec.sequential === true || 'lock' in spec) continue;
-    if (checked[name] === DIGEST || (reachable.includes(name) && await update(ctx, spec))) {
+    if (checked?.[name] === DIGEST || (reachable.includes(name) && await update(ctx, spec))) {
       done[name] = DIGEST;
     }
   }

@@ -1,112 +1,16 @@
 /**
- * A file without a copy comes back in an older version, or as the file that had its name. Those
- * contents may have been private, as before a user removed a secret and then shared the file.
+ * A file without a copy can come back in an older version, or as the file that had its name. That
+ * one may have been in a private directory, whose path other users can enter by now.
  *
- * Invariants: such a file is left to its owner, unless
- *   - its permissions grant no more than those that the catalogue last recorded for these contents
- *   - each directory that restricted access then has a counterpart with the same permissions now
+ * Invariant: such a file keeps its permissions only if each directory that restricted access to it
+ * has a counterpart with the same permissions on the new path.
  */
-import { isDeepStrictEqual } from 'node:util';
 import type { InodeLine } from '../catalogue/line.js';
-import { ACCESS_ACL, currentRecord, permissionsOf, recordsOf } from '../catalogue/records.js';
-import type { FileRecord } from '../state/record.js';
-import { hasSameBytes } from '../state/record.js';
+import { ACCESS_ACL, permissionsOf } from '../catalogue/records.js';
 import { unless } from './directory.js';
-import { mayGrantMore } from './grants.js';
+import { ownerOnly } from './older_access.js';
 import type { Level } from './tree_rules.js';
-import type { Protection } from './user/rights.js';
-import { WINDOWS_ACL, archivedProtection } from './user/rights.js';
 import type { Leaf } from './versions.js';
-
-const GROUP_AND_OTHERS = 0o077;
-const READ_BITS = 0o444;
-const CAPABILITIES = 'security.capability';
-const IN_OTHER_DIRECTORY = 'this version was in a directory with other permissions';
-
-/** Who has access to a file according to one line. */
-interface RecordedAccess {
-  protection: Protection;
-  /** See `PartLines.barriersOf`. */
-  barriers: readonly string[];
-  /** The directories of its names. */
-  dirs: number[];
-}
-
-export interface OlderVersion {
-  record: FileRecord;
-  /** The line that the record was found in. */
-  line: InodeLine;
-  /** Absent while no line has shown it. */
-  former?: RecordedAccess;
-  /** Earlier lines cannot change `former`. */
-  isFormerFinal?: boolean;
-  /** From the newest and the oldest line that has the record. */
-  latest?: RecordedAccess;
-  oldest?: RecordedAccess;
-}
-
-/**
- * Takes the lines of a file, newest first. The first one that describes the version's contents
- * decides. No line describes an inconsistent copy, so the oldest one with its record decides.
- * Before release 0.4.0, no line described a version that lived only between two parts. It counts as
- * known if the lines before and after it agree.
- */
-export function noteFormerAccess(version: OlderVersion, line: InodeLine,
-  barriers: readonly string[]): void {
-  if (version.isFormerFinal === true) return;
-
-  const isVersion = (record: FileRecord | null): boolean =>
-    record !== null && hasSameBytes(record, version.record);
-  const dirs = line.links.map(({ dir }) => dir);
-  const access = { protection: archivedProtection(line), barriers, dirs };
-  if (!recordsOf(line).some(isVersion)) {
-    const isBefore = line.crtime === version.line.crtime && line.version <= version.record.version;
-    if (isBefore && isDeepStrictEqual(access, version.oldest)) version.former = access;
-    version.isFormerFinal = isBefore;
-    return;
-  }
-
-  version.latest ??= access;
-  version.oldest = access;
-  version.isFormerFinal = isVersion(currentRecord(line));
-  if (version.isFormerFinal || version.record.inconsistentMs !== undefined) version.former = access;
-}
-
-function withoutXattrs(inode: InodeLine, ...names: string[]): InodeLine {
-  return { ...inode, xattrs: inode.xattrs.filter(({ name }) => !names.includes(name.toString())) };
-}
-
-/** Executing a file shows nothing new to those who could read it. */
-const withExecute = (protection: Protection): Protection =>
-  ({ ...protection, mode: protection.mode | (protection.mode & READ_BITS) >> 2 });
-
-/** @param isSameInode false for the file that had its name */
-export function limitOlderVersion(leaf: Leaf, { former, latest }: OlderVersion,
-  isSameInode: boolean): Leaf {
-  const { inode, nlink } = leaf;
-  const shown = archivedProtection(inode);
-  if (former === undefined || latest === undefined) {
-    const isPrivate = (inode.mode & GROUP_AND_OTHERS) === 0 && shown.windowsAcl === undefined;
-    return isPrivate ? leaf : ownerOnly(leaf, 'the permissions of this version are unknown');
-  }
-
-  const { protection, protection: { uid, gid, mode }, barriers, dirs } = former;
-  if (uid !== inode.uid) {
-    const asBefore = { ...withoutXattrs(inode, CAPABILITIES), uid, gid, mode };
-    return ownerOnly({ ...leaf, inode: asBefore }, `this version belonged to uid ${uid}`);
-  }
-  if (mayGrantMore(shown, withExecute(protection))) {
-    return ownerOnly(leaf, 'this version had stricter permissions');
-  }
-  if (!barriers.every((permissions) => latest.barriers.includes(permissions))) {
-    return ownerOnly(leaf);
-  }
-
-  // `withFormerAccess` cannot judge hard links, and would close those that have not changed.
-  const isInPlace =
-    isSameInode && nlink <= dirs.length && latest.dirs.every((dir) => dirs.includes(dir));
-  return nlink > 1 && isInPlace ? leaf : { ...leaf, barriers };
-}
 
 /** @param line what the directory gets if the tree writer sets its attributes */
 async function finalPermissions({ directory: { file }, isOurs }: Level,
@@ -131,19 +35,4 @@ export async function withFormerAccess(leaf: Leaf, level: Level,
     present.add(await finalPermissions(at, lines.get(at)));
   }
   return leaf.barriers.every((permissions) => present.has(permissions)) ? leaf : ownerOnly(leaf);
-}
-
-export function ownerOnly(leaf: Leaf, cause = IN_OTHER_DIRECTORY): Leaf {
-  if (leaf.isOwnerOnly === true) return leaf;
-
-  const inode = withoutXattrs(leaf.inode, ACCESS_ACL, WINDOWS_ACL);
-  return {
-    ...leaf,
-    isOwnerOnly: true,
-    inode: { ...inode, mode: inode.mode & ~GROUP_AND_OTHERS },
-    report(report, place) {
-      leaf.report(report, place);
-      report.exception(place, 'owner_only', `only its owner has access now, because ${cause}`);
-    },
-  };
 }

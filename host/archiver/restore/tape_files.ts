@@ -21,7 +21,7 @@ import { isReadError } from '../store/fetch.js';
 import type { Located } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { rethrowIfFatal } from './fatal_errors.js';
-import { ownerOnly } from './former_access.js';
+import { ownerOnly } from './older_access.js';
 import type { Fetched, Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Packed } from './shared_xattrs.js';

@@ -40,7 +40,7 @@ read_part() {
 }
 header() { head -n 1 part | jq -r "$1 // empty"; }
 base=
-for id in $(ls "$target"n | jq -Rr 'capture("^(?<id>[0-9]{12}[.](?<t>[0-9]+)-(?<r>[^.]+))")
+for id in $(ls "$target"n | jq -Rr 'capture("^(?<id>[0-9]{12}\\\\.(?<t>[0-9]+)-(?<r>[^.]+))")
     | (if .t | test("^0.{15}$") then .r[:10] else "0" end) + " " + .id' |
     sort -r | cut -d' ' -f2); do
   read_part "$id"
@@ -65,7 +65,7 @@ jq -rn 'def only($form): tostring | if test("\\\\A(\\($form))\\\\z") then . else
   inputs | select(.deleted | not) | . as $line | (.ino | number) as $ino
   | (.xattrs // []) as $xattrs
   | [$xattrs[] | . as [$name, $value] | $name | strings
-    | capture("^scoutfs[.]hide[.]arc[.](?<version>[0-9]+)([.](?<generation>[0-9]+))?$")
+    | capture("^scoutfs[.]hide[.]arc\\\\.(?<version>[0-9]+)(\\\\.(?<generation>[0-9]+))?$")
     | . + ($value | fromjson)] as $records
   | ($records | sort_by([.version, .generation // 0 | tonumber])) as $records
   | ($records | map(select(.inconsistent == null and
