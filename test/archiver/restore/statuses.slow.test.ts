@@ -28,6 +28,7 @@ void t.test('a copy that was made during a change', async (t) => {
   const a = new Archive(t);
   const [whole, torn] = await a.pack([a.near], 'aaaa', 'aabb');
   const records = [recordOf(1, whole), recordOf(2, torn, { inconsistentMs: 1 })];
+  a.part([archived(2, [[1, 'table']], whole)]);
   a.part([file(2, [[1, 'table']], 2, 4, records)]);
 
   t.equal((await a.restore('table')).status, 4);
