@@ -56,7 +56,7 @@ t.test('a target is added to an encrypted site', { skip }, async (t) => {
 t.test('a bucket gets plain text only on request', { skip }, async (t) => {
   passes(t, String.raw`${S3}
     keys FAR .; DEVICES="--meta /dev/meta --data /dev/data"
-    refused() { setup 1 "$@" $DIR; says 'gets plain text.*--encrypt.*--no-encrypt'; }
+    refused() { setup 1 "$@" $DIR; says '--encrypt.*gets plain text.*--no-encrypt'; }
     refused $DEVICES --target $URL/a --s3-keys FAR
     echo "targets: {far: {s3: '$URL/a', keys: $PWD/FAR}}" >policy; refused $DEVICES --policy policy
     cmp -n 1M /dev/meta /dev/zero; absent $KIT; fails test -s uploads

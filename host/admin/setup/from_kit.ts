@@ -52,8 +52,8 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
     .catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
       // These are not options of setup.
-      const command = (option: string): string => `"scoutfs archive rebuild -p ${shellWord(s.dir)} ${
-        shellWord(kitPath)}${drill ? ` --drill ${option}` : ` ${option}`}"`;
+      const command = (option: string): string => `"scoutfs archive rebuild -p ${
+        shellWord(s.dir)} ${shellWord(kitPath)}${drill ? ` --drill ${option}` : ` ${option}`}"`;
       throw errnoError(errno, message.replace(/--allow-gaps|--old-policy/, command));
     });
 
