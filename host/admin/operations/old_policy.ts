@@ -49,5 +49,6 @@ export async function checkVolumePolicy(recovery: Recovery,
 Promise<void> {
   if (laterRevision(recovery.store, policy, policyRevision) === null) return;
   await decide(recovery, o, `${OLD_VOLUME_FACT}: run 'scoutfs archive adopt KIT' with the newest `
-    + `recovery kit, ${ACCEPT_ADVICE}`);
+    + "recovery kit (while the original has a lease: 'scoutfs recover --original-gone KIT "
+    + `MOUNT-POINT'), ${ACCEPT_ADVICE}`);
 }

@@ -10,6 +10,7 @@
  */
 import { isQuotaXattr } from '../state/charge_names.js';
 import { isManagerXattr } from '../state/record.js';
+import { UNVERIFIED, formerIn } from '../state/unverified.js';
 import type { Row, RowParts } from '../volume/row.js';
 import { ACLS, rowOf } from '../volume/row.js';
 import { readPosix } from '../volume/row_pages.js';
@@ -101,8 +102,10 @@ export function lineOf(row: Row | null): InodeLine | null {
   const { posix } = row;
   const stat = posix.type === 'file' || posix.type === 'directory' ? row.stat : null;
   const data = posix.type === 'file' ? stat : null;
+  // The quarantine's chown would count as a revocation of the owner's access to earlier versions.
+  const { mode, uid, gid } = (posix.uid === 0 ? formerIn(row.json(UNVERIFIED)) : null) ?? posix;
   const inode: InodeLine = {
-    ino: Number(row.ino), mode: posix.mode, uid: posix.uid, gid: posix.gid, rdev: posix.rdev,
+    ino: Number(row.ino), mode, uid, gid, rdev: posix.rdev,
     atime: posix.atimeNs, mtime: posix.mtimeNs, ctime: posix.ctimeNs, crtime: stat?.crtimeNs ?? 0n,
     size: data === null ? 0n : sizeOf(data), version: data?.dataVersion ?? 0n,
     dataSeq: data?.dataSeq ?? 0n, project: stat?.projectId ?? 0n,

@@ -9,9 +9,10 @@ import {
   ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_NO_ID, ACL_OTHER, ACL_USER, ACL_USER_OBJ, decodeAcl,
 } from '../../core/acl.js';
 import type { Protection } from './user/rights.js';
-import { ALL } from './user/rights.js';
+import { ALL, READ } from './user/rights.js';
 
 export const RWX = 0o7;
+const READ_BITS = 0o444;
 const OWNER_SHIFT = 6;
 const GROUP_SHIFT = 3;
 
@@ -93,4 +94,13 @@ export function mayGrantMore(after: Protection, before: Protection): boolean {
   if (after.windowsAcl?.toString('hex') !== before.windowsAcl?.toString('hex')) return true;
   return after.uid !== before.uid || entriesOf(after).filter(isClass).some((entry) =>
     (entry.perm & ALL & ~leastOfClass(entry, after.gid, own, earlier)) !== 0);
+}
+
+/** What in `after` shows contents that had `before` to another user; null if nothing does. */
+export function exposureOf(after: Protection, before: Protection): 'owner' | 'permissions' | null {
+  if ((leastOfUser(after.uid, grantsOf(before)) & READ) === 0) return 'owner';
+
+  // Executing a file shows nothing new to those who could read it.
+  const mode = before.mode | (before.mode & READ_BITS) >> 2;
+  return mayGrantMore(after, { ...before, uid: after.uid, mode }) ? 'permissions' : null;
 }

@@ -11,13 +11,13 @@ import type { InodeLine } from '../catalogue/line.js';
 import { ACCESS_ACL, currentRecord, recordsOf } from '../catalogue/records.js';
 import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
-import { mayGrantMore } from './grants.js';
+import { exposureOf } from './grants.js';
 import type { Place, Report } from './report.js';
 import type { Protection } from './user/rights.js';
 import { WINDOWS_ACL, archivedProtection } from './user/rights.js';
 
 const GROUP_AND_OTHERS = 0o077;
-const READ_BITS = 0o444;
+const SET_ID_BITS = 0o6000;
 const CAPABILITIES = 'security.capability';
 const IN_OTHER_DIRECTORY = 'this version was in a directory with other permissions';
 
@@ -83,10 +83,6 @@ function withoutXattrs(inode: InodeLine, ...names: string[]): InodeLine {
   return { ...inode, xattrs: inode.xattrs.filter(({ name }) => !names.includes(name.toString())) };
 }
 
-/** Executing a file shows nothing new to those who could read it. */
-const withExecute = (protection: Protection): Protection =>
-  ({ ...protection, mode: protection.mode | (protection.mode & READ_BITS) >> 2 });
-
 /** @param isSameInode false for the file that had its name */
 export function limitOlderVersion<L extends NewFile>(leaf: L, { former, latest }: OlderVersion,
   isSameInode: boolean): L {
@@ -98,13 +94,13 @@ export function limitOlderVersion<L extends NewFile>(leaf: L, { former, latest }
   }
 
   const { protection, protection: { uid, gid, mode }, barriers, dirs } = former;
-  if (uid !== inode.uid) {
+  const exposure = exposureOf(shown, protection);
+  // Older contents never run with the privileges of a later owner.
+  if (exposure === 'owner' || (uid !== inode.uid && (inode.mode & SET_ID_BITS) !== 0)) {
     const asBefore = { ...withoutXattrs(inode, CAPABILITIES), uid, gid, mode };
     return ownerOnly({ ...leaf, inode: asBefore }, `this version belonged to uid ${uid}`);
   }
-  if (mayGrantMore(shown, withExecute(protection))) {
-    return ownerOnly(leaf, 'this version had stricter permissions');
-  }
+  if (exposure !== null) return ownerOnly(leaf, 'this version had stricter permissions');
   if (!barriers.every((permissions) => latest.barriers.includes(permissions))) {
     return ownerOnly(leaf);
   }

@@ -6,7 +6,8 @@
  * Invariant: the marked data version is not archived until an administrator has accepted it.
  */
 import type { Fields } from '../../observe/archive/stored.js';
-import { countOf, encodeJson, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
+import { countOf, decodeJson, encodeJson, fieldsOf, textOf, u64Of }
+  from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { ON_FILE } from './xattrs.js';
@@ -29,7 +30,16 @@ export async function markUnverified(file: Inode, version: bigint, former?: Form
 }
 
 export async function readFormer(file: Inode): Promise<Former | null> {
-  const stored = (await getJson(file, UNVERIFIED))?.['former'];
+  return formerIn(await getJson(file, UNVERIFIED));
+}
+
+/** Root's ownership of such a file must not take its archived versions from their owner. */
+export function isFromQuarantine(mark: Buffer | null): boolean {
+  return mark !== null && formerIn(decodeJson(mark, UNVERIFIED)) !== null;
+}
+
+export function formerIn(mark: Fields | null): Former | null {
+  const stored = mark?.['former'];
   if (stored === undefined) return null;
 
   const { uid, gid, mode, ctime } = fieldsOf(stored, UNVERIFIED);

@@ -27,6 +27,7 @@ import type { Protection } from '../restore/user/rights.js';
 import { ACCESS_ACL, WINDOWS_ACL } from '../restore/user/rights.js';
 import type { ArchiveId } from '../state/state.js';
 import { readIdAndPolicy } from '../state/state.js';
+import { UNVERIFIED, isFromQuarantine } from '../state/unverified.js';
 import { typeOf } from '../volume/file_type.js';
 import { borrowMountedVolume, openMountedVolume } from '../volume/mounted_volume.js';
 import type { Link, PosixStat, Volume } from '../volume/volume.js';
@@ -88,12 +89,15 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
   const [described = null] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
   if (described !== null) {
     const { posix, stat, xattrs, links } = described;
+    if (isFromQuarantine(xattrs.get(UNVERIFIED)?.value ?? null)) return null;
+
     const acls = [ACCESS_ACL, WINDOWS_ACL].map((name) => xattrs.get(name)?.value ?? null);
     return await stateOf(ino, posix, stat.crtimeNs, acls, () => links);
   }
 
   await using file = await volume.open(ino);
   if (file === null) return null;
+  if (file.posix.type === 'file' && isFromQuarantine(await file.getXattr(UNVERIFIED))) return null;
 
   const acls =
     [await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP'), await file.getXattr(WINDOWS_ACL)];

@@ -148,7 +148,7 @@ void t.test('a mode never comes back without its ACL', async (t) => {
   });
   for (const path of paths) {
     s.mount.setXattr(path, ACCESS_ACL, path === 'unshared' ? null : 'new');
-    chmod(s, path, 0o660);
+    chmod(s, path, path === 'unshared' ? 0o600 : 0o660);
   }
 
   const losses = repair(s, paths);
@@ -161,8 +161,26 @@ void t.test('a mode never comes back without its ACL', async (t) => {
 
   t.strictSame(paths.map((path) => s.mount.find(path))
     .map(({ mode, xattrs }) => [mode & 0o777, xattrs.get(ACCESS_ACL)?.toString()]),
-  [[0o660, 'new'], [0o660, undefined], [0o600, undefined]]);
+  [[0o660, 'new'], [0o600, undefined], [0o600, undefined]]);
 });
+
+void t.test('older contents get the last permissions only if those show them to nobody new',
+  async (t) => {
+    const cases = [[0o600, { mode: 0o644 }, [0, 0o600]], [0o640, { mode: 0o600, uid: 7 }, [0, 0o600]],
+      [0o644, { mode: 0o600, uid: 7 }, [7, 0o600]], [0o644, { mode: 0o755 }, [0, 0o755]]] as const;
+    for (const [mode, last, expected] of cases) {
+      const s = await archived({ f: 'secret' }, (s) => { chmod(s, 'f', mode); });
+      Object.assign(s.mount.find('f'), last, { mode: 0o100000 | last.mode });
+      const losses = repair(s, ['f']);
+      await restoreLosses(s, losses);
+      const isReported = await s.clock.until(reapply(simRoot(s.mount.volume()), losses[0] as (typeof losses)[number]))
+        .then(() => false, () => true);
+
+      const node = s.mount.find('f');
+      t.strictSame([node.uid, node.mode & 0o777, isReported],
+        [...expected, expected[0] === 0 && expected[1] === 0o600]);
+    }
+  });
 
 void t.test('the verification misses only the files that are gone', async (t) => {
   const s = await archived({ 'x/kept': 'A', 'x/gone': 'B', 'older': 'C' });

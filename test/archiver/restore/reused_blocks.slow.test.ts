@@ -13,6 +13,7 @@ import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { contentsOf } from '../sim_cluster.js';
 import { loadDump, simRoot } from '../sim_tree.js';
+import { restored } from './forked_readers.js';
 import { adoptIn, archive, command, put, textsOf, treeOf, withKills } from './site.js';
 
 const POLICY = ONE.replace('[{', '[{match: "*.tmp", copies: []}, {') + ON_DEMAND;
@@ -81,6 +82,25 @@ void t.test('a file that is moved back and accepted gets its owner, but no privi
   const before = s.containers().length;
   await archive(s, mount);
   t.equal(s.containers().length, before + 1);
+});
+
+void t.test('the owner of a file in the quarantine still gets its earlier versions', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { f: 'first' });
+  Object.assign(s.mount.find('f'), { uid: 7, gid: 7, mode: 0o100600 });
+  const atMs = await archive(s);
+  await put(s.mount, { f: 'second' });
+  await archive(s);
+  await put(s.mount, { f: 'third' });
+  s.cluster.commitAll();
+
+  const mount = loadDump(s.cluster).mount();
+  await adoptIn(s, mount, { rollForward: true });
+  await archive(s, mount);
+  const asUser = (uid: number) => restored({ s, mount }, 'f',
+    { atMs, user: { uid, gid: uid, groups: [uid], pid: 1 } }).then(JSON.stringify, String);
+  t.match(await asUser(7), /first/);
+  t.notMatch(await asUser(8), /first/);
 });
 
 void t.test('a second recovery replaces nothing in the quarantine', async (t) => {

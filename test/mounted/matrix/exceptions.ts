@@ -129,6 +129,8 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
       { ...row, routes: [...REBUILDS, DUMP, DATA_LOST] },
       { ...row, routes: [METADATA_LOST, CATCH_UP], trees: ['new'] },
     ]),
+  { ...NO_COPY, routes: [METADATA_LOST], files: /^no-copies\//, trees: ['older', 'changed'],
+    aspects: EXISTENCE, becomes: NONE, report: /^loss.*quarantine\/unverified\// },
 
   { ...STALE_JOURNAL, files: /-journal\/app\.db-wal$/, aspects: EXISTENCE, becomes: NONE,
     report: /^loss.*quarantine\// },

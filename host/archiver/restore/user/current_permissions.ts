@@ -11,6 +11,7 @@ import { Submounts } from '../../../env/os/submounts.js';
 import { asScoutfsError } from '../../../observe/errors.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
+import { UNVERIFIED, isFromQuarantine } from '../../state/unverified.js';
 import { DEFAULT_TUNING } from '../../tuning.js';
 import { LivePermissions } from '../../users/permissions.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -37,7 +38,7 @@ export class CurrentPermissions {
   constructor(private readonly user: Peer, volume: Volume,
     private readonly root: TreeDirectory, private readonly submounts = new Submounts()) {
     this.rows = new RowLookup({ volume, tuning: DEFAULT_TUNING },
-      { xattrs: (name) => name === ACCESS_ACL, visible: true, links: true });
+      { xattrs: (name) => name === ACCESS_ACL || name === UNVERIFIED, visible: true, links: true });
     this.directories = new LivePermissions(volume, user);
   }
 
@@ -101,7 +102,8 @@ export class CurrentPermissions {
   private async rowOf({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<Row | null> {
     const row = await this.rows.get(BigInt(ino));
     const hasCrtime = row?.posix.type === 'file' || row?.posix.type === 'directory';
-    return hasCrtime && row.stat.crtimeNs === crtime ? row : null;
+    if (!hasCrtime || row.stat.crtimeNs !== crtime) return null;
+    return isFromQuarantine(row.xattr(UNVERIFIED)) ? null : row;
   }
 
   private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
