@@ -98,7 +98,7 @@ void t.test('the owner of a file in the quarantine still gets its earlier versio
   await adoptIn(s, mount, { rollForward: true });
   await archive(s, mount);
   const asUser = (uid: number) => restored({ s, mount }, 'f',
-    { atMs, user: { uid, gid: uid, groups: [uid], pid: 1 } }).then(JSON.stringify, String);
+    { atMs, user: { uid, gid: uid, groups: [uid] } }).then(JSON.stringify, String);
   t.match(await asUser(7), /first/);
   t.notMatch(await asUser(8), /first/);
 });
