@@ -116,7 +116,7 @@ void t.test('a roll-forward names what it has moved aside, and a complete comman
   await command(s, { volume: mount.volume() }, (recovery, ctx, volume) => {
     recovery.effects.err = (line) => lines.push(line);
     return adoptArchive(ctx, recovery,
-      { root: simRoot(volume), rollForward: true, onLoss: () => undefined });
+      { root: simRoot(volume), rollForward: true, keepsUnverified: true, onLoss: () => undefined });
   });
   t.match(lines.sort(), { length: 2, 0: /^d: renamed to d\.before-roll-forward\.\d+,/,
     1: /^f: kept.*restore PATH --at @\d+\.\d{3} --to NEW_PATH'/ });

@@ -183,6 +183,7 @@ void t.test("a diverged history does not remove a dump's uncopied file", async (
   const [mount, putBack] = [loadDump(s.cluster.clone()).mount(), keepOnly(s, shared)];
   for (const theirs of ['1', '2', '3']) await put(other, { theirs }).then(() => archive(s, other));
   putBack();
-  t.match(await adoptIn(s, mount), { diverged: { length: 1 }, quarantined: 0 });
+  t.match(await adoptIn(s, mount, { keepsUnverified: true }),
+    { diverged: { length: 1 }, quarantined: 0 });
   t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', uncopied: 'our' });
 });
