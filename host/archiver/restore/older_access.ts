@@ -6,6 +6,7 @@
  * than those that the catalogue last recorded for these contents. `former_access.ts` then checks
  * the directories of the destination.
  */
+import { hash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import type { InodeLine } from '../catalogue/line.js';
 import { ACCESS_ACL, currentRecord, recordsOf } from '../catalogue/records.js';
@@ -18,6 +19,7 @@ import { WINDOWS_ACL, archivedProtection } from './user/rights.js';
 
 const GROUP_AND_OTHERS = 0o077;
 const SET_ID_BITS = 0o6000;
+const DIRECTORIES_MAX = 16;
 const CAPABILITIES = 'security.capability';
 const IN_OTHER_DIRECTORY = 'this version was in a directory with other permissions';
 
@@ -35,8 +37,9 @@ interface RecordedAccess {
   protection: Protection;
   /** See `PartLines.barriersOf`. */
   barriers: readonly string[];
-  /** The directories of its names. */
-  dirs: number[];
+  nlink: number;
+  /** The directories of its names, or one hash of many: each name stores this. */
+  dirs: (number | string)[];
 }
 
 export interface OlderVersion {
@@ -52,6 +55,11 @@ export interface OlderVersion {
   oldest?: RecordedAccess;
 }
 
+function directoriesOf({ links }: InodeLine): RecordedAccess['dirs'] {
+  const dirs = [...new Set(links.map(({ dir }) => dir))].sort((a, b) => a - b);
+  return dirs.length <= DIRECTORIES_MAX ? dirs : [hash('sha256', dirs.join())];
+}
+
 /**
  * Takes the lines of a file, newest first. The first one that describes the version's contents
  * decides. No line describes an inconsistent copy, so the oldest one with its record decides.
@@ -64,8 +72,8 @@ export function noteFormerAccess(version: OlderVersion, line: InodeLine,
 
   const isVersion = (record: FileRecord | null): boolean =>
     record !== null && hasSameBytes(record, version.record);
-  const dirs = line.links.map(({ dir }) => dir);
-  const access = { protection: archivedProtection(line), barriers, dirs };
+  const access = { protection: archivedProtection(line), barriers, nlink: line.links.length,
+    dirs: directoriesOf(line) };
   if (!recordsOf(line).some(isVersion)) {
     const isBefore = line.crtime === version.line.crtime && line.version <= version.record.version;
     if (isBefore && isDeepStrictEqual(access, version.oldest)) version.former = access;
@@ -107,7 +115,7 @@ export function limitOlderVersion<L extends NewFile>(leaf: L, { former, latest }
 
   // `withFormerAccess` cannot judge hard links, and would close those that have not changed.
   const isInPlace =
-    isSameInode && nlink <= dirs.length && latest.dirs.every((dir) => dirs.includes(dir));
+    isSameInode && nlink <= former.nlink && latest.dirs.every((dir) => dirs.includes(dir));
   return nlink > 1 && isInPlace ? leaf : { ...leaf, barriers };
 }
 

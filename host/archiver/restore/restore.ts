@@ -274,9 +274,9 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
 /** Runs after the files are restored, because it depends on whether there were any. */
 async function reportEmptied(recovery: Recovery, o: RestoreOptions, selection: Selection,
   isInPlace: boolean, report: Report): Promise<void> {
-  const { files, other, hard_links: hardLinks, corrected, unchanged } = report.counts;
+  const { files, other, hard_links: hardLinks, corrected } = report.counts;
   // Elsewhere, an unchanged file is one that an earlier run has returned.
-  const resumed = isInPlace ? 0 : unchanged;
+  const resumed = isInPlace ? 0 : report.unchangedLeaves;
   const omitted = new OmittedFiles(recovery, selection);
   const parts = await omitted.inEmptiedDirectories(selection.existing, {
     hasReturnedFiles: files + other + hardLinks + corrected + resumed + report.problemCount > 0,

@@ -226,6 +226,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const { counts } = this.o.report;
     if (!isNew) {
       counts.unchanged++;
+      this.o.report.unchangedLeaves++;
     } else if (isLink) {
       counts.hard_links++;
     } else {

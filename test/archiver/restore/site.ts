@@ -179,7 +179,8 @@ export function discard(s: Scene, mount = s.mount, confirm = true): Promise<stri
   return operation(s, mount.volume(), {}, (host) => discardAll(host, confirm));
 }
 
+/** The files of a loaded dump that have no copy stay in place. */
 export function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
-  return operation(s, volume, {}, (host) =>
-    takeOverVolume(host, { force, allowGaps: false, ...ACCEPT_OLD_POLICY }, listenersOf()));
+  const options = { force, allowGaps: false, keepsUnverified: true, ...ACCEPT_OLD_POLICY };
+  return operation(s, volume, {}, (host) => takeOverVolume(host, options, listenersOf()));
 }

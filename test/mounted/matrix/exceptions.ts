@@ -126,11 +126,9 @@ const RECOVERY_EXCEPTIONS: readonly Exception[] = [
   ...[{ files: /^no-copies\/scratch$/ }, { files: /^no-copies\/flagged$/, report: LOSS }]
     .map((row) => ({ ...NO_COPY, ...row, aspects: EXISTENCE, becomes: NONE }))
     .flatMap((row): Exception[] => [
-      { ...row, routes: [...REBUILDS, DUMP, DATA_LOST] },
-      { ...row, routes: [METADATA_LOST, CATCH_UP], trees: ['new'] },
+      { ...row, routes: [...REBUILDS, DUMP, DATA_LOST, METADATA_LOST] },
+      { ...row, routes: [CATCH_UP], trees: ['new'] },
     ]),
-  { ...NO_COPY, routes: [METADATA_LOST], files: /^no-copies\//, trees: ['older', 'changed'],
-    aspects: EXISTENCE, becomes: NONE, report: /^loss.*quarantine\/unverified\// },
 
   { ...STALE_JOURNAL, files: /-journal\/app\.db-wal$/, aspects: EXISTENCE, becomes: NONE,
     report: /^loss.*quarantine\// },
