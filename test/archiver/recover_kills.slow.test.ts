@@ -41,7 +41,7 @@ function without(files: readonly string[], ...paths: string[]): string[] {
   return files.filter((file) => !paths.some((path) => file.startsWith(`${path}=`)));
 }
 
-/** The status is 4 if the volume had contents without a copy. The snapshot has two such files. */
+/** The status is 4 if the volume had contents without a copy, and has lost them. */
 const RECOVERIES: readonly [
   title: string, start: string, sequence: string, status: number, files: string[],
 ][] = [
@@ -56,7 +56,7 @@ const RECOVERIES: readonly [
   ['a lost data device', 'archived', 'recover-data', 0, NEWEST],
   ['a lost data device with new writes', 'archived', 'change,recover-data', 4, REPAIRED],
   ['a rollback that catches up', 'archived', 'rollback-both,recover', 0, NEWEST],
-  ['a rollback that keeps its state', 'archived', 'rollback-both,recover-keep', 4, SNAPSHOT],
+  ['a rollback that keeps its state', 'archived', 'rollback-both,recover-keep', 0, SNAPSHOT],
   ['a rebuild beside an open tip', 'archived', 'rollback-both,takeover,work,recover-both', 4,
     MERGED],
   ['a rebuild after a repack', 'repacked', 'recover-no-dump', 4, WITH_NEW_DB],

@@ -84,5 +84,6 @@ t.test('a dump is rolled forward', options, async (t) => {
     rig.mustArchive('adopt', '--roll-forward');
   });
   t.strictSame(await rig.withAgent(describe), newest);
-  t.match(rig.mustArchive('restore', rig.mnt, '--overwrite'), { files: 0, other: 0, corrected: 0 });
+  t.match(rig.archive('restore', rig.mnt, '--overwrite').json,
+    { files: 0, other: 0, corrected: 0, problem_count: 0 });
 });
