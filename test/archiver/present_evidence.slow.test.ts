@@ -220,7 +220,7 @@ void t.test('the low-level release refuses on a volume that is not the owner', a
 void t.test('the low-level release refuses a file without a complete line', async (t) => {
   for (const flawed of ['dir', 'dir/b']) {
     const s = await copied(ONE);
-    await s.mount.mkdir('dir');
+    s.mount.mkdir('dir');
     await s.write('dir/b');
     for (let nr = 0; nr < 400; nr++) {
       s.mount.find(flawed).xattrs.set(`user.${nr}`, Buffer.alloc(60_000));

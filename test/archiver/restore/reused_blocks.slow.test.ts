@@ -135,7 +135,7 @@ async function adoptDespite(failingOp: string, errno: 'EIO' | 'EDQUOT' | 'ENOSPC
   const reasons: string[] = [];
   await command(s, { volume }, (recovery, ctx) => adoptArchive(ctx, recovery, {
     root: simRoot(volume), allowGaps: true, onLoss: () => undefined,
-    onSuspect: ({ path, reason }) => reasons.push(`${path}: ${reason}`),
+    onSuspect: ({ path, reason }) => reasons.push(`${path.toString()}: ${reason}`),
   }));
   return { texts: textsOf(await treeOf(s, mount)), reasons: reasons.join('\n') };
 }
