@@ -26,9 +26,12 @@ const NEWEST = [...without(PAST, 'accounts', 'db', 'public'), 'accounts=accounts
 
 /** The step `change` has deleted and renamed a file, and its writes are lost. */
 const REPAIRED = [...without(NEWEST, 'erased', 'draft'), 'final=draft.1'];
-/** Both histories have written `db`. Only one has deleted `public`, so it stays. */
-const MERGED = [...without(REPAIRED, 'db'), 'db=db.3', 'public=public.1',
-  'staff/new13=staff-new13.1'];
+/**
+ * Both histories have archived new contents of `db` and `accounts`, so the newest one's stay. Only
+ * one has deleted `public` and `scratch`, so they stay too.
+ */
+const MERGED = [...without(REPAIRED, 'db', 'accounts'), 'db=db.3', 'accounts=accounts.2',
+  'public=public.1', 'scratch=scratch.1', 'staff/new13=staff-new13.1'];
 
 /** The files of `forks/repacking.ts`. The write-ahead log returns only with its own database. */
 const ORIGINALS = ['lab/run/results=lab-run-results.1', 'lab/run/secret=lab-run-secret.1',
