@@ -3,7 +3,8 @@
  * than the last one that is known.
  *
  * Invariants
- *   - a part is not lost if it is below the volume's floor, or if the readable chain bypasses it
+ *   - an unreadable part is not lost if the readable chain bypasses it
+ *   - a missing part is not lost if it is below the volume's floor
  *   - a missing part has expired if a later base is older than `keep`. Single parts around it
  *     remain for the last version of a file.
  *   - `keep` may have been shorter, so a missing part before the newest base is lost only if the
@@ -77,8 +78,7 @@ export class HistoryLosses {
       previous: previous === null ? null : offsetOf(part) + numberOfId(previous),
     })));
     for (const { part, order } of unreadable) {
-      const isHarmless = expiry !== undefined &&
-        (part.number < expiry.floor || (isBypassed(part.position) && !linked.has(part.id)));
+      const isHarmless = expiry !== undefined && isBypassed(part.position) && !linked.has(part.id);
       if (!isHarmless) this.add({ part: part.number, order });
     }
   }

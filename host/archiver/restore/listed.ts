@@ -205,6 +205,11 @@ class Selector {
       // The names of a possibly deleted file come from older metadata.
       const names = kinds.has('possibly-deleted') ? [] : reported;
       const hasAllNames = crtime !== null && names.length === losses[0]?.paths.length;
+      const hasOtherContents = losses.every(({ removed }) => removed?.mtime !== inode?.mtime);
+      const hasLaterName = names.some((path) => !includes(archived, path));
+      for (const path of hasOtherContents && hasLaterName ? archived : []) {
+        await this.o.substitutes.noteDirectories(path, await this.archivedDirectories(path));
+      }
       await this.addGone(ino, inode, names, archived, hasAllNames && names.length > 0);
     } else {
       const ranges = losses.flatMap((loss) => loss.inodeRanges);
@@ -252,6 +257,16 @@ class Selector {
   private async inoAt(path: Path): Promise<number | null> {
     const stat = await this.statAt(path);
     return stat === null ? null : Number(stat.ino);
+  }
+
+  private async archivedDirectories(path: Path): Promise<InodeLine[]> {
+    const { snapshot } = this;
+    const directories = snapshot.root === null ? [] : [snapshot.root];
+    for (const name of path.slice(0, -1)) {
+      const entry = await snapshot.lookup([name], directories.at(-1)?.ino);
+      if (entry !== null) directories.push(entry.inode);
+    }
+    return directories;
   }
 
   /** The inode numbers of the directories above a path, as far as they exist. */

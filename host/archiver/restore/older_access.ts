@@ -9,7 +9,7 @@
 import { hash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import type { InodeLine } from '../catalogue/line.js';
-import { ACCESS_ACL, currentRecord, recordsOf } from '../catalogue/records.js';
+import { ACCESS_ACL, currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { FileRecord } from '../state/record.js';
 import { hasSameBytes } from '../state/record.js';
 import { exposureOf } from './grants.js';
@@ -103,8 +103,10 @@ export function limitOlderVersion<L extends NewFile>(leaf: L, { former, latest }
 
   const { protection, protection: { uid, gid, mode }, barriers, dirs } = former;
   const exposure = exposureOf(shown, protection);
-  // Older contents never run with the privileges of a later owner.
-  if (exposure === 'owner' || (uid !== inode.uid && (inode.mode & SET_ID_BITS) !== 0)) {
+  // A later owner keeps only contents that were open to that user, and that gain no privilege.
+  const hasPrivileges = (inode.mode & SET_ID_BITS) !== 0 || xattrMap(inode).has(CAPABILITIES);
+  const needsSameOwner = exposure === 'owner' || barriers.length > 0 || hasPrivileges;
+  if (uid !== inode.uid && needsSameOwner) {
     const asBefore = { ...withoutXattrs(inode, CAPABILITIES), uid, gid, mode };
     return ownerOnly({ ...leaf, inode: asBefore }, `this version belonged to uid ${uid}`);
   }

@@ -1,10 +1,12 @@
 /**
  * If the catalogue lacks an inode that a repair has removed, `restore` takes the last file with its
- * path. This keeps what `former_access.ts` needs to know about that other file.
+ * path. This keeps what `former_access.ts` needs to know about that other file, and about
+ * older contents that get a later name.
  *
  * Invariant: a path is added before it is selected, and is selected before it is restored.
  */
 import type { LastState } from '../catalogue/history.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { isBarrier, permissionsOf } from '../catalogue/records.js';
 import type { SpillMap } from '../spill/spill_map.js';
 import type { Recovery } from './recovery.js';
@@ -33,7 +35,13 @@ export class Substitutes {
     const crtime = await this.crtimes.get(key);
     if (crtime === undefined || crtime === entries.at(-1)?.inode.crtime) return;
 
-    const directories = [root ?? [], entries.slice(0, -1).map(({ inode }) => inode)].flat();
+    await this.noteDirectories(path,
+      [root ?? [], entries.slice(0, -1).map(({ inode }) => inode)].flat());
+  }
+
+  /** @param directories those that were above the contents of an archived path */
+  async noteDirectories(path: Path, directories: readonly InodeLine[]): Promise<void> {
+    const key = keyOf(path);
     const barriers = directories.filter(isBarrier).map(permissionsOf);
     if (await this.barriers.get(key) === undefined) await this.barriers.set(key, barriers);
   }

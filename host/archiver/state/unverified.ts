@@ -34,8 +34,8 @@ export async function readFormer(file: Inode): Promise<Former | null> {
 }
 
 /** Root's ownership of such a file must not take its archived versions from their owner. */
-export function isFromQuarantine(mark: Buffer | null): boolean {
-  return mark !== null && formerIn(decodeJson(mark, UNVERIFIED)) !== null;
+export function isFromQuarantine({ uid }: { uid: number }, mark: Buffer | null): boolean {
+  return uid === 0 && mark !== null && formerIn(decodeJson(mark, UNVERIFIED)) !== null;
 }
 
 export function formerIn(mark: Fields | null): Former | null {

@@ -89,7 +89,7 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
   const [described = null] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
   if (described !== null) {
     const { posix, stat, xattrs, links } = described;
-    if (isFromQuarantine(xattrs.get(UNVERIFIED)?.value ?? null)) return null;
+    if (isFromQuarantine(posix, xattrs.get(UNVERIFIED)?.value ?? null)) return null;
 
     const acls = [ACCESS_ACL, WINDOWS_ACL].map((name) => xattrs.get(name)?.value ?? null);
     return await stateOf(ino, posix, stat.crtimeNs, acls, () => links);
@@ -97,7 +97,8 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
 
   await using file = await volume.open(ino);
   if (file === null) return null;
-  if (file.posix.type === 'file' && isFromQuarantine(await file.getXattr(UNVERIFIED))) return null;
+  const mark = file.posix.type === 'file' ? await file.getXattr(UNVERIFIED) : null;
+  if (isFromQuarantine(file.posix, mark)) return null;
 
   const acls =
     [await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP'), await file.getXattr(WINDOWS_ACL)];

@@ -123,6 +123,21 @@ t.test('a new owner does not get the older version', async (t) => {
   t.match((await a.rebuild()).leaves.get('f')?.inode, { uid: UID, mode: 0o100600 });
 });
 
+t.test('nor if only its directory was private, or if it would get capabilities', async (t) => {
+  const a = new Archive(t);
+  const [data] = await a.pack([a.near, a.far], 'data');
+  const chowned = (ino: number, name: string, more: Partial<InodeLine> = {}): string =>
+    file(ino, [[1, name]], 2, 9, [recordOf(1, data), ...more.xattrs ?? []], { uid: UID + 1 });
+  a.part([line(2, 0o40700, [[1, 'd']]), archived(3, [[2, 'private']], data),
+    archived(4, [[1, 'capable']], data), archived(5, [[1, 'public']], data)]);
+  a.part([chowned(3, 'private'), chowned(5, 'public'),
+    chowned(4, 'capable', { xattrs: [xattr('security.capability', 'x')] })]);
+
+  const { leaves } = await a.rebuild();
+  t.strictSame(['private', 'capable', 'public'].map((path) => leaves.get(path)?.inode.uid),
+    [UID, UID, UID + 1]);
+});
+
 t.test('files of a private directory', async (t) => {
   const a = new Archive(t);
   const [data] = await a.pack([a.near, a.far], 'data');

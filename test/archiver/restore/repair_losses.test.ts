@@ -44,7 +44,7 @@ function restoreLosses(s: Scene, report: ReturnType<typeof repair>, killAt = 0) 
     const crtime = BigInt(last.crtime);
     return { kind, ino, paths: paths.map((path) => Buffer.from(path)), newPath: null,
       inodeRanges: [],
-      removed: { uid, gid, size: 1n, project: 0n, crtime, mtime: crtime, ctime: crtime } };
+      removed: { uid, gid, size: 1n, project: 0n, crtime, mtime: crtime + 1n, ctime: crtime } };
   });
 
   return restoreListed(s, losses, { killAt });
@@ -181,6 +181,21 @@ void t.test('older contents get the last permissions only if those show them to 
         [...expected, expected[0] === 0 && expected[1] === 0o600]);
     }
   });
+
+void t.test('a later name does not show the older contents of a private directory', async (t) => {
+  const s = await archived({ 'private/linked': 'secret', 'private/moved': 'secret', 'private/a': 'a' },
+    (s) => { chmod(s, 'private', 0o700); });
+  s.mount.link('private/linked', 'linked');
+  s.mount.rename('private/moved', 'moved');
+  s.mount.rename('private/a', 'private/b');
+  const paths = ['linked', 'moved', 'private/b'];
+  const losses = repair(s, paths);
+  await restoreLosses(s, losses);
+  for (const loss of losses) {
+    await s.clock.until(reapply(simRoot(s.mount.volume()), loss)).catch(() => undefined);
+  }
+  t.strictSame(paths.map((path) => s.mount.find(path).mode & 0o777), [0o600, 0o600, 0o644]);
+});
 
 void t.test('the verification misses only the files that are gone', async (t) => {
   const s = await archived({ 'x/kept': 'A', 'x/gone': 'B', 'older': 'C' });

@@ -103,7 +103,7 @@ export class CurrentPermissions {
     const row = await this.rows.get(BigInt(ino));
     const hasCrtime = row?.posix.type === 'file' || row?.posix.type === 'directory';
     if (!hasCrtime || row.stat.crtimeNs !== crtime) return null;
-    return isFromQuarantine(row.xattr(UNVERIFIED)) ? null : row;
+    return isFromQuarantine(row.posix, row.xattr(UNVERIFIED)) ? null : row;
   }
 
   private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
