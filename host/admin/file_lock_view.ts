@@ -54,9 +54,9 @@ export interface FileLocks {
   local: LocalLockMount[];
 }
 
-/** Why a mount's locks are local; undefined if they are not, or if it does not say. */
+/** Why a mount has no cluster-wide locks; undefined if it has, or if it does not say. */
 function localReason({ files }: MountReply): string | undefined {
-  return /^scope local reason (\w+)$/m.exec(files?.get(OWN_FILE) ?? '')?.[1];
+  return /^scope \w+ reason (\w+)$/m.exec(files?.get(OWN_FILE) ?? '')?.[1];
 }
 
 /** The file locks of the volume `fsid`. */
@@ -103,6 +103,7 @@ export function fileLockSection({ complete, locks, omitted, local }: FileLocks):
       : tableLines([['INODE', 'STATE', 'KIND', 'MODE', 'BYTES', 'PID', 'UID', 'MOUNT'], ...rows])
         .map((line) => `  ${line}`),
     ...more === 0 ? [] : [`  and ${more} more`],
-    ...local.map((m) => `  the locks of ${m.mountPoint ?? `mount ${m.rid}`} are local to it`),
+    ...local.map(({ rid, mountPoint, reason }) => `  the locks of ${mountPoint ?? `mount ${rid}`} ${
+      reason === 'leader' ? 'fail, because the leader has no file locks' : 'are local to it'}`),
   ].map(printable);
 }

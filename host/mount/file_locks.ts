@@ -2,8 +2,8 @@
  * The flock(2) and fcntl(2) locks of this mount's processes.
  *
  * The leader decides (`host/server/file_locks.ts`). This table remembers what was granted, so that
- * it can be reported to the next leader. Under a leader without file locks, a private instance of
- * the same arbiter decides, and locks are local to the mount.
+ * it can be reported to the next leader. Under a leader without file locks nobody can decide, so
+ * the locks that are held stay, and requests for more fail with ENOLCK.
  *
  * Every call is made of two steps that each change modes in one direction only:
  *
@@ -31,7 +31,7 @@ import type { Log } from '../observe/log.js';
 import { fileLockLines } from '../server/file_lock_lines.js';
 import { LockRanges } from '../server/file_lock_ranges.js';
 import type { Respond } from '../server/file_lock_table.js';
-import { FileLockServer, UNLOCK_ALL, ownerKey } from '../server/file_locks.js';
+import { UNLOCK_ALL, ownerKey } from '../server/file_locks.js';
 
 /** Limit on the ranges that one user holds or waits for through one mount. */
 export const USER_LOCKS_MAX = 65_536;
@@ -157,16 +157,11 @@ export class FileLockClient {
   private readonly countOf = new Map<number, number>();
   private total = 0;
   private lastTicket = 0;
-  /** The private arbiter; null while the leader decides. */
-  private local: FileLockServer | null;
   /** Whether the last leader had file locks; null before the first. */
   private leaderHadLocks: boolean | null = null;
-  private reporting = false;
   private stopped = false;
 
-  constructor(private readonly d: FileLockDeps) {
-    this.local = this.privateArbiter();
-  }
+  constructor(private readonly d: FileLockDeps) {}
 
   /** Whether a call lacks its response, or a close its commit. */
   get isBusy(): boolean {
@@ -181,6 +176,7 @@ export class FileLockClient {
     return { lastTicket, leaderHadLocks, owners };
   }
 
+  /** The leader still has the locks, and a new one gets the usual report. */
   restore(state: FileLocksState): void {
     this.lastTicket = state.lastTicket;
     this.leaderHadLocks = state.leaderHadLocks;
@@ -193,10 +189,6 @@ export class FileLockClient {
       for (const handle of handles) this.addHandle(owner, handle);
       for (const range of ranges) this.change(owner, 'raise', range);
     }
-
-    // The leader still has the locks, and a new one gets the usual report.
-    if (this.leaderHadLocks === true) this.local = null;
-    else this.report();
   }
 
   /** Whether any process holds or wants a lock in the inode. */
@@ -300,17 +292,15 @@ export class FileLockClient {
     const { log } = this.d;
     if (this.stopped || (!hasFileLocks && this.leaderHadLocks === false)) return;
     if (!hasFileLocks) {
-      log.warn('file locks are local to this mount: the leader is upstream\'s module or an older '
-        + 'release');
+      log.warn('file locks fail with ENOLCK: the leader is upstream\'s module or an older release; '
+        + 'mount with locks=local if they need not exclude processes on other mounts');
     } else if (this.leaderHadLocks === false) {
       log.info('file locks are cluster-wide again');
     }
     this.leaderHadLocks = hasFileLocks;
-    this.local = hasFileLocks ? null : this.privateArbiter();
-    this.report();
+    if (hasFileLocks) this.report();
     for (const { owner } of this.calls) owner?.retries.clear();
-    // The report already reflects every LOWER. They end first, or they would cut the grants that
-    // the private arbiter makes at once.
+    // The report already reflects every LOWER.
     for (const call of this.calls) if (call.op === FileLockOp.lower) this.finish(call, OK);
     for (const call of [...this.calls]) {
       if (call.cancelled) this.finish(call, CANCELLED);
@@ -329,7 +319,7 @@ export class FileLockClient {
   describe(): string[] {
     const waiters = [...this.calls].filter(raises).map(({ lock }) => ({ rid: this.d.rid, lock }));
     const ownersOf = (ino: number): Iterable<Owner> => this.files.get(ino)?.owners.values() ?? [];
-    return [`scope ${this.leaderHadLocks === false ? 'local reason leader' : 'cluster'}`,
+    return [`scope ${this.leaderHadLocks === false ? 'none reason leader' : 'cluster'}`,
       ...fileLockLines(this.files.keys(), ownersOf, waiters, this.total)];
   }
 
@@ -458,13 +448,19 @@ export class FileLockClient {
   }
 
   private transmit(call: Call): void {
-    this.send({ op: call.op, ticket: call.ticket, locks: [call.lock] },
-      (response) => { this.finish(call, response); });
+    if (this.leaderHadLocks === true) {
+      this.send({ op: call.op, ticket: call.ticket, locks: [call.lock] },
+        (response) => { this.finish(call, response); });
+    } else if (call.op === FileLockOp.lower) {
+      this.finish(call, OK);
+    } else {
+      call.reject(errnoError('ENOLCK', 'the leader has no file locks'));
+      this.finish(call, CANCELLED);
+    }
   }
 
   private send(request: FileLockRequest, respond: Respond = () => undefined): void {
-    if (this.local === null) this.d.send(request, respond);
-    else this.local.request(this.d.rid, request, respond);
+    this.d.send(request, respond);
   }
 
   private finish(call: Call, response: FileLockResponse): void {
@@ -510,20 +506,12 @@ export class FileLockClient {
     done();
   }
 
-  private privateArbiter(): FileLockServer {
-    const arbiter = new FileLockServer(() => this.reporting);
-    arbiter.greeted(this.d.rid, true);
-    return arbiter;
-  }
-
   private report(): void {
     const locks = this.owners()
       .flatMap(({ lock, ranges }) => [...ranges].map((range) => ({ ...lock, ...range })));
-    this.reporting = true;
     for (let i = 0; i < locks.length; i += REPORT_LOCKS_MAX) {
       this.send({ op: FileLockOp.report, ticket: 0, locks: locks.slice(i, i + REPORT_LOCKS_MAX) });
     }
-    this.reporting = false;
   }
 
   // --- owners and limits --------------------------------------------------------

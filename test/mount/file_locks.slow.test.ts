@@ -312,9 +312,8 @@ t.test('a close that overtakes a request leaves no lock under an older leader', 
   x.slow = 1n;
   const calls = [set(x.a, lock(exclusive)), x.a.closed(7, 1n)];
   x.a.newLeader(false);
-  await Promise.all(calls);
-  await x.a.closed(7, 1n);
-  t.equal(await set(x.a, lock(exclusive, 0, 0, { owner: 2n })), 'ok');
+  t.strictSame(await Promise.all(calls), ['ENOLCK', undefined]);
+  t.notOk(x.a.has(7));
 });
 
 t.test('an exit waits once, and other processes still wait for the leader', async (t) => {
@@ -471,17 +470,19 @@ t.test('a leader without file locks receives neither FILE_LOCK nor its flag', as
       files: new Map([['debug/file_locks', a?.describe().join('\n')]]) }],
   } as unknown as Facts).map((f) => f.level);
 
-  await world.run(set(a, lock(exclusive)));
+  await world.run(set(a, lock(exclusive, 0, 9)));
   const waiting = set(b, lock(exclusive), true);
   await world.clock.advance(100);
   await replaceLeader(true);
-  t.equal(await world.run(waiting), 'ok', 'locks are local');
-  t.equal(await world.run(set(a, lock(exclusive, 0, 0, { owner: 2n }))), 'EAGAIN', 'and kept');
-  t.equal(await world.run(set(a, lock(exclusive, 5))), 'ok');
-  t.equal(warnings.filter((w) => w.includes('file locks are local')).length, 2, 'both log it');
+  t.equal(await world.run(waiting), 'ENOLCK', 'a waiter does not get a lock that is held');
+  t.equal(await world.run(set(b, lock(exclusive, 20, 20))), 'ENOLCK', 'nor is any other granted');
+  await t.rejects(world.run(Promise.resolve(b?.test(lock(shared)))), { errno: 'ENOLCK' }, 'GETLK');
+  t.equal(await world.run(set(a, lock(FileLockMode.none, 0, 4))), 'ok', 'the holder can unlock');
+  t.equal(warnings.filter((w) => w.includes('locks=local')).length, 2, 'both log the way out');
   t.strictSame(doctor(), ['warning']);
   await replaceLeader(false);
   t.equal(await world.run(set(b, lock(shared, 5))), 'EAGAIN', 'cluster-wide again');
+  t.equal(await world.run(set(b, lock(exclusive, 0, 4))), 'ok', 'without the unlocked range');
   t.strictSame(doctor(), []);
   t.strictSame(toOld, { greetings: 3, unknownFlags: 0n, fileLocks: 0 });
 });
@@ -503,6 +504,6 @@ t.test('extensions are used only if the leader has confirmed them', async (t) =>
   ignoresFlags = true;
   const { client, fileLocks } = await start(3);
   t.strictSame([client.isServerOurs, client.serverHasFileLocks], [false, false]);
-  t.equal(await world.run(set(fileLocks, lock(exclusive))), 'ok');
-  t.equal(fileLocks?.describe()[0], 'scope local reason leader');
+  t.equal(await world.run(set(fileLocks, lock(exclusive))), 'ENOLCK');
+  t.equal(fileLocks?.describe()[0], 'scope none reason leader');
 });

@@ -12,9 +12,8 @@ function findingOf({ rid, mountPoint, reason }: LocalLockMount): Finding {
   const subject = mountPoint ?? `mount ${rid}`;
   if (reason === 'leader') {
     return warning('old_leader', subject,
-      'file locks are local because the leader runs upstream\'s module or ' +
-      `an older release, ${CONSEQUENCE}`,
-      'upgrade the quorum members; until then, lock each file through one mount only');
+      'file locks fail with ENOLCK because the leader runs upstream\'s module or an older release',
+      'upgrade the quorum members, or mount with locks=local and lock each file through one mount');
   }
   return note('local', subject,
     `file locks are local (${reason === 'option' ? 'locks=local or norecovery'

@@ -1,6 +1,6 @@
 /**
  * Whether file locks stay cluster-wide across a restart. The leader's restart causes an election,
- * and if upstream's module wins it, a lock no longer excludes the processes of other mounts.
+ * and if upstream's module wins it, lock calls fail, and mounts of 0.7.0 grant locks on their own.
  *
  * The inputs are the server's debug views, which are empty on a mount that is not the leader.
  */
@@ -27,10 +27,10 @@ export function lockScopeRisk(mountsView = '', fileLocksView = ''): LockScopeRis
   const rid = foreign.get('rid') ?? '';
   const member = `quorum member ${rid} (upstream's module or an older release)`;
   if (linesOf(fileLocksView).some((lock) => lock.get('state') === 'held')) {
-    return { isRefusal: true, text: 'file locks are held, and would become local to each mount if '
+    return { isRefusal: true, text: 'file locks are held, and would have no arbiter if '
       + `${member} became the leader; release the locks that scoutfs cluster lists, or unmount `
       + 'that member first' };
   }
-  return { isRefusal: false, text: `file locks may now be local to each mount, because ${member} `
+  return { isRefusal: false, text: `file locks may now fail with ENOLCK, because ${member} `
     + 'may have become the leader; run scoutfs doctor to find out' };
 }
