@@ -3,15 +3,20 @@
  *
  * MOVE_BLOCKS and MANAGE name a descriptor of the caller. The lookup must never send a request to
  * a file system, which could be this very daemon. The caller is blocked in its ioctl meanwhile, so
- * its thread id is not reused. Source: ioctl.md 5.5.
+ * its thread id is not reused. Its other threads can replace the descriptor, so all facts about it
+ * come from one read of its fdinfo. Source: ioctl.md 5.5.
  */
+import { constants } from 'node:fs';
 import { errnoError } from '../../observe/errors.js';
 import { O_PATH } from '../arch.js';
 import { namesSafe, procRoot, readSafe } from './proc.js';
+import { sleepingCallOf } from './sleep_reason.js';
 import { cachedStat } from './syscalls.js';
 
 /** Reading more would stall the mount. */
 const DESCRIPTORS_MAX = 1024;
+const SLEEP_POLLS_MAX = 200;
+const O_ACCMODE = 3;
 
 export interface CallerFile {
   ino: number;
@@ -19,6 +24,8 @@ export interface CallerFile {
   device: string | null;
   /** Whether that mount, or its file system, is read-only. */
   readOnly?: boolean;
+  mountId?: number;
+  isOpenForWriting?: boolean;
 }
 
 /** Looks up a mount id, which is unique across mount namespaces, in a mountinfo. */
@@ -37,13 +44,15 @@ export function callerFile(tid: number, fd: number, procDir = procRoot()): Calle
   const field = (name: string): string =>
     new RegExp(`^${name}:\\s*(\\d+)$`, 'm').exec(info)?.[1] ?? '';
   const ino = Number(field('ino'));
-  if (tid === 0 || ino === 0 || (parseInt(field('flags'), 8) & O_PATH) !== 0) {
-    throw errnoError('EBADF');
-  }
+  const flags = parseInt(field('flags'), 8);
+  if (tid === 0 || ino === 0 || (flags & O_PATH) !== 0) throw errnoError('EBADF');
+
   // After chroot(2) the caller's table omits the mount that contains its root; ours may list it.
   const mount = findMount(readSafe(`${procDir}/${tid}/mountinfo`), field('mnt_id'))
     ?? findMount(readSafe(`${procDir}/self/mountinfo`), field('mnt_id'));
-  return { ino, device: null, ...mount };
+  const mode = flags & O_ACCMODE;
+  const isOpenForWriting = mode === constants.O_WRONLY || mode === constants.O_RDWR;
+  return { ino, device: null, mountId: Number(field('mnt_id')), isOpenForWriting, ...mount };
 }
 
 /** The descriptors through which a thread may be making its ioctl. */
@@ -54,18 +63,10 @@ function ioctlDescriptors(tid: number, procDir: string): number[] {
     : namesSafe(`${procDir}/${tid}/fdinfo`).map(Number);
 }
 
-/**
- * Whether a thread refers to an inode through a read-only mount. FUSE does not report which
- * descriptor an ioctl came through; without `fd` it is looked up. False if it cannot be found.
- */
-export function isOnReadOnlyMount(tid: number, device: string, ino: number, fd?: number,
-  procDir = procRoot()): boolean {
-  const readOnlyMount = new RegExp(`^\\d+ \\d+ ${device} \\S+ \\S+ ro[, ]`, 'm');
-  if (![tid, 'self'].some((of) => readOnlyMount.test(readSafe(`${procDir}/${of}/mountinfo`)))) {
-    return false;
-  }
-  const fds = fd === undefined ? ioctlDescriptors(tid, procDir) : [fd];
-  const files = (fds.length > DESCRIPTORS_MAX ? [] : fds).flatMap((nr) => {
+/** FUSE does not report which descriptor of the inode an ioctl came through. */
+function ioctlFiles(tid: number, ino: number, procDir: string): CallerFile[] {
+  const fds = ioctlDescriptors(tid, procDir);
+  return (fds.length > DESCRIPTORS_MAX ? [] : fds).flatMap((nr) => {
     try {
       return readSafe(`${procDir}/${tid}/fdinfo/${nr}`).includes(`\nino:\t${ino}\n`)
         ? [callerFile(tid, nr, procDir)] : [];
@@ -73,16 +74,37 @@ export function isOnReadOnlyMount(tid: number, device: string, ino: number, fd?:
       // An O_PATH descriptor allows no ioctl.
       return [];
     }
-  }).filter((file) => file.device === device || file.device === null);
+  }).filter((file) => file.ino === ino);
+}
+
+/** The descriptors with this inode number through which a thread may be making its ioctl. */
+export async function ioctlTargets(tid: number, ino: number): Promise<CallerFile[]> {
+  // Once it sleeps, only one of its descriptors has to be read.
+  await sleepingCallOf(tid, SLEEP_POLLS_MAX).catch(() => undefined);
+  return ioctlFiles(tid, ino, procRoot());
+}
+
+/** Whether a thread's ioctl on an inode came through a read-only mount. False if that is unknown. */
+export function isOnReadOnlyMount(tid: number, device: string, ino: number, procDir = procRoot()):
+boolean {
+  const readOnlyMount = new RegExp(`^\\d+ \\d+ ${device} \\S+ \\S+ ro[, ]`, 'm');
+  if (![tid, 'self'].some((of) => readOnlyMount.test(readSafe(`${procDir}/${of}/mountinfo`)))) {
+    return false;
+  }
+  const files =
+    ioctlFiles(tid, ino, procDir).filter((file) => file.device === device || file.device === null);
   return files.length > 0 && files.every((file) => file.readOnly === true);
 }
 
 /**
- * The same as `callerFile` for a mount that no table lists: a chroot in another mount namespace, a
- * descriptor from a third namespace, a lazily unmounted mount. `device` is null on failure.
+ * Adds the device to the result of `callerFile` for a mount that no table lists: a chroot in
+ * another mount namespace, a descriptor from a third namespace, a lazily unmounted mount. It stays
+ * null on failure, and if the descriptor has been replaced.
  */
-export async function unlistedCallerFile(tid: number, fd: number, procDir = procRoot()):
-Promise<CallerFile> {
-  const found = await cachedStat(`${procDir}/${tid}/fd/${fd}`).catch(() => null);
-  return { ino: Number(found?.ino ?? 0), device: found?.device ?? null };
+export async function withDevice(tid: number, fd: number, file: CallerFile): Promise<CallerFile> {
+  if (file.device !== null) return file;
+
+  const found = await cachedStat(`${procRoot()}/${tid}/fd/${fd}`).catch(() => null);
+  const isSame = found?.ino === BigInt(file.ino) && found.mountId === file.mountId;
+  return isSame ? { ...file, device: found.device } : file;
 }

@@ -67,11 +67,12 @@ export const AT_FDCWD = -100;
 const AT_STATX_DONT_SYNC = 0x4000;
 const AT_EMPTY_PATH = 0x1000;
 const STATX_TIMES = 0xe0;
-const STATX_INO_AND_SIZE = 0x300;
+const STATX_INO_SIZE_AND_MNT_ID = 0x1300;
 const NS_PER_SEC = 1_000_000_000n;
 /** Size and field offsets of struct statx. */
 const STATX = {
   bytes: 256, ino: 32, size: 40, atime: 64, ctime: 96, mtime: 112, major: 136, minor: 140,
+  mntId: 144,
 } as const;
 
 /**
@@ -79,11 +80,12 @@ const STATX = {
  * @param path as bytes, it must end with NUL @throws its errno
  */
 export async function cachedStat(path: string | Buffer):
-Promise<{ device: string; ino: bigint; size: bigint }> {
+Promise<{ device: string; ino: bigint; size: bigint; mountId: number }> {
   const out = Buffer.alloc(STATX.bytes);
-  await statx([AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_AND_SIZE, out]);
+  await statx([AT_FDCWD, path, AT_STATX_DONT_SYNC, STATX_INO_SIZE_AND_MNT_ID, out]);
   return { device: `${out.readUInt32LE(STATX.major)}:${out.readUInt32LE(STATX.minor)}`,
-    ino: out.readBigUInt64LE(STATX.ino), size: out.readBigUInt64LE(STATX.size) };
+    ino: out.readBigUInt64LE(STATX.ino), size: out.readBigUInt64LE(STATX.size),
+    mountId: Number(out.readBigUInt64LE(STATX.mntId)) };
 }
 
 /** The times of an open file. Node's own calls round those beyond 2^53 seconds. */

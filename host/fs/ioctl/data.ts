@@ -40,7 +40,7 @@ export const MOVE_STAGE = 1n;
 /** Open flags that STAGE rejects: O_APPEND, O_DSYNC (part of O_SYNC), O_DIRECT. */
 const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
-export interface DataDeps extends Pick<CallerDescriptors, 'fileOf' | 'checkBindMounts'> {
+export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
   data: { cx: FsContext };
   inodes: Inodes;
   openFiles: OpenFiles;
@@ -117,15 +117,12 @@ export function dataIoctls(d: DataDeps): Handlers {
       if (len === 0n) return DONE;
       if (fromOff + len > U64_END || toOff + len > U64_END) throw errnoError('EOVERFLOW');
       const fd = Number(BigInt.asIntN(32, fromFd));
-      const found = d.fileOf(inv.call, fd);
+      const found = d.fileOf(inv.call, fd, { ino: inv.ino, isOpenForWriting: inv.opened('write') });
       const source = typeof found === 'number' ? () => found : once(() => found);
       return (op) => {
         const from = source();
         if (from === inv.ino || (flags & ~MOVE_STAGE) !== 0n) throw errnoError('EINVAL');
         checkMount();
-        // Blocks leave the source, so it is changed too.
-        d.checkBindMounts?.(inv.call, from, fd);
-        if (!inv.opened('write')) d.checkBindMounts?.(inv.call, inv.ino);
         const move = planMove(d, op, inv, from);
         return move === null ? { result: 0 } : d.moves.move(op, move).then(done);
       };

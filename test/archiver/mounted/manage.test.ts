@@ -205,6 +205,17 @@ for source in *others, 999, read("/part"): move(source, "/whole")`, { setup }),
       'EXDEV EXDEV EBADF ok', name);
       st.ok(fs.readFileSync(a.p('jail/whole')).equals(bytes));
     }
+
+    // No mount table lists the read-only mount after the chroot.
+    for (const name of ['part', 'whole']) fs.writeFileSync(a.p(`jail/${name}`), name.repeat(2048));
+    const before = ['part', 'whole'].map((name) => fs.readFileSync(a.p(`jail/${name}`)));
+    st.equal(await caller(`
+part, whole = (os.open("jail/" + name, os.O_RDWR) for name in ("part", "whole"))
+os.chroot("bound/jail")
+for source, target in (read("/part"), read("/whole")), (read("/part"), whole), (part, read("/whole")):
+    call(target, ${IOCTLS.MOVE_BLOCKS.cmd}, struct.pack("<6Q", source, 0, 8192, 1 << 20, 0, 0))`,
+    { setup: 'mount --bind -o ro . bound' }), 'EBADF EBADF EBADF', 'a read-only bind mount');
+    st.strictSame(['part', 'whole'].map((name) => fs.readFileSync(a.p(`jail/${name}`))), before);
   });
 
   await cluster.umountAll();
