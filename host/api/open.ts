@@ -19,7 +19,7 @@ import type { OpenMode } from './file.js';
 import { openByName } from './open_by_name.js';
 import type { InodeSource } from './open_by_name.js';
 
-const { O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
+const { O_NOATIME, O_NOFOLLOW, O_RDONLY, O_RDWR } = fs.constants;
 const TEMPORARY_FILE_MODE = 0o600;
 const ROOT_INO = 1n;
 /** The number that makes the file handle of the root if it is not nested (ioctl.md 8). */
@@ -28,7 +28,7 @@ const ROOT_HANDLE = 1n << 32n;
 const FLAGS: Readonly<Record<OpenMode, number>> = {
   r: O_RDONLY | OPEN_OFFLINE,
   scan: O_RDONLY | OPEN_OFFLINE | O_NOATIME,
-  'r+': O_RDWR | O_NONBLOCK,
+  'r+': O_RDWR | OPEN_OFFLINE,
   manage: O_RDONLY | OPEN_OFFLINE | O_NOATIME,
   path: O_PATH | O_NOFOLLOW,
 };

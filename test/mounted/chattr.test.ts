@@ -5,6 +5,8 @@
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import t from 'tap';
+import { openFile } from '../../host/api/open.js';
+import { realSyscalls } from '../../host/env/os/syscalls.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../archiver/safety_rig.js';
 import { commit, skipWithout, skipWithoutFuse, umountArgs } from '../lib/mounted.js';
 import { asUser } from '../lib/rootless.js';
@@ -14,7 +16,9 @@ process.env[SYNC_LOG_VARIABLE] = '1';
 
 const CHANGES = ['seq 1 >>file', ': >file', 'rm -f file', 'mv file moved',
   'touch new; mv new file', 'chmod 666 file', 'fallocate -l 1M file',
-  'setfacl -m u:2002:r file'];
+  'setfacl -m u:2002:r file',
+  // Only a read-write descriptor can be mapped for writing.
+  ': <>file'];
 const TEXT = numbers(9999);
 const skip = skipWithoutFuse() || skipWithout('chattr') || skipWithout('setfacl');
 
@@ -49,6 +53,15 @@ t.test('chattr +i', { skip, timeout: TIMEOUT_MS }, async (t) => {
   rig.mount();
   isProtected(rig.mnt, 'after a crash');
   t.match(run(rig.mnt, `${asUser(1000)} chattr -i file`), 'Operation not permitted', 'the owner');
+  t.match(run(rig.mnt, `${asUser(1000)} sh -c ': <>file'`), 'Operation not permitted');
+  await (await openFile(rig.file('file'), 'r+')).close();
+  t.equal(run(rig.mnt, `cp /bin/sh ../scoutfs; ../scoutfs -c ': <>file'`), '', "upstream's command");
+  {
+    // As agents built for upstream do.
+    await using root = await openFile(rig.mnt);
+    const { ino } = fs.statSync(rig.file('file'), { bigint: true });
+    fs.closeSync(await realSyscalls.openInode(root.fd, ino, fs.constants.O_RDWR));
+  }
   t.match(run(rig.mnt, 'mkdir dir; chattr +i dir'), 'Operation not supported');
   t.match(run(rig.mnt, 'touch log; chattr +a log'), 'Operation not supported');
 
