@@ -4,7 +4,7 @@
 import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Counters } from '../observe/counters.js';
 import type { BlockCache, Buffers } from './block_cache.js';
-import type { BlockMap, SpaceGate } from './block_map.js';
+import type { BlockMap, PendingWriteback, SpaceGate } from './block_map.js';
 import type { FsContext } from './context.js';
 import type { DataWaiters } from './data_waiters.js';
 import type { DataWriter } from './data_writer.js';
@@ -23,6 +23,8 @@ export interface DataContext {
   readonly map: BlockMap;
   /** Null where writers never wait for space. */
   readonly gate: SpaceGate | null;
+  /** Null without a gate. */
+  readonly writeback: PendingWriteback | null;
   readonly guard: DataGuard;
   readonly waiters: DataWaiters;
   readonly blocks: BlockCache;

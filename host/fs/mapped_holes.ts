@@ -1,15 +1,17 @@
 /**
- * Makes a process that writes through mmap wait for space, at its page fault.
+ * Decides at the page fault whether a write through mmap will get its block.
  *
- * The kernel does not report when it dirties a page, and writeback cannot wait indefinitely: the
- * release that would make room may need the lock whose drain waits for it. But each page is read
- * before it is dirtied. A fault on a hole therefore waits at the reserve, as a write does, and the
- * pages of holes count as blocks that writeback will need.
+ * The kernel does not report when it dirties a page, and writeback can neither return an error to
+ * the writer nor wait indefinitely: the release that would make room may need the lock whose drain
+ * waits for it. But each page is read before it is dirtied. A fault on a hole therefore waits or
+ * fails where a write would, and the pages of holes count as blocks that writeback will need.
+ * Those blocks are a share of the agents' reserve, or without one, of this mount's own free blocks.
  *
  * Invariants
- *   - those pages exceed this mount's share of the reserve by at most one READ, and by the single
- *     pages that are read during a notification. Then a flush writes back the dirty ones, and drops
- *     those that were only read
+ *   - those pages exceed the share by at most one READ, and by the single pages that are read
+ *     during a notification. Then a flush writes back the dirty ones, and drops those that were
+ *     only read
+ *   - without a reserve, other allocations wait for a flush before they make the share too small
  *   - a flush drops no page that it has written: direct I/O may have pinned it, and would then put
  *     its data into a page that belongs to no file
  *   - only the READ of a single page waits, and it holds no lock
@@ -17,6 +19,7 @@
  * Spec: fuse.md 5.12. Reasons: docs/decisions/0061.
  */
 import { posOfBlock } from '../core/bytepos.js';
+import { SQ_OP_DATA } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
 import { PAGE_BYTES } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
@@ -26,7 +29,7 @@ import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
 import { withTimeout } from '../util/async.js';
-import type { SpaceGate } from './block_map.js';
+import type { PendingWriteback, SpaceGate } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import type { BlockRange, KernelCache } from './exclusive.js';
@@ -58,7 +61,7 @@ interface Holes {
   ranges: BlockRange[];
 }
 
-export interface MappedHolesDeps extends Pick<DataContext, 'map' | 'extents' | 'guard'> {
+export interface MappedHolesDeps extends Pick<DataContext, 'cx' | 'map' | 'extents' | 'guard'> {
   gate: SpaceGate;
   kernel: KernelCache;
   callers: Callers;
@@ -67,7 +70,7 @@ export interface MappedHolesDeps extends Pick<DataContext, 'map' | 'extents' | '
   failed(what: string, error: unknown): void;
 }
 
-export class MappedHoles {
+export class MappedHoles implements PendingWriteback {
   private readonly holes = new Map<number, Holes>();
   /** The sum over `holes`, and over those that are being dropped. */
   private blocks = 0;
@@ -81,43 +84,82 @@ export class MappedHoles {
 
   /**
    * Call before a READ fills pages of a file that is open read-write.
-   * @returns the holes that a mapping could dirty; 0 if there is no reserve
+   * @returns the holes that a mapping could dirty
    * @throws Wait; EAGAIN for readahead of holes if the share is small, as on a small device
    */
   count(op: Op, lock: LockPtr, { ino, retained }: InodeRec, { first, last }: BlockRange): number {
     const blocks = retained ? 0 : this.d.map.unmappedBlocks(lock, ino, first, last);
     if (blocks > 0 && op.duringDrain !== true) this.d.gate.requireReserveKnown();
 
-    const blocksMax = this.d.gate.writebackBlocksMax;
     const isReadahead = blocks > PAGE_BYTES / BLOCK_BYTES;
-    if (isReadahead && blocksMax < READAHEAD_SHARE_MIN_BLOCKS) throw errnoError('EAGAIN');
-    return blocksMax === Infinity ? 0 : blocks;
-  }
-
-  /** Whether a READ may fill holes without a wait. */
-  hasRoom(ino: number, r: ReadIn): boolean {
-    const { gate } = this.d;
-    if (this.blocks >= gate.writebackBlocksMax) return false;
-    return r.mappable === undefined || gate.roomBlocks(ino, FAULT_BLOCKS) > 0;
-  }
-
-  /** Returns if the READ of one page may fill a hole. @throws Wait */
-  requireRoom(op: Op, call: Call, { ino, onlineBlocks }: InodeRec, r: ReadIn): void {
-    const { gate } = this.d;
-    if (this.blocks >= gate.writebackBlocksMax) {
-      op.unlockAll();
-      this.flushing ??= this.flush().finally(() => { this.flushing = null; });
-      throw new Wait(this.flushing);
+    if (isReadahead && this.d.gate.writebackBlocksMax < READAHEAD_SHARE_MIN_BLOCKS) {
+      throw errnoError('EAGAIN');
     }
-    if (this.hasRoom(ino, r)) return;
+    return blocks;
+  }
 
-    // read(2) of a direct handle fills no page, but a system call's buffer can be in the mapping.
-    const reason = this.reasonOf(op, call);
-    const isFault = reason === 'fault' || (reason === 'other' && r.mappable === 'direct');
-    if (isFault) throw gate.waitForRoom(ino, onlineBlocks > 0, FAULT_BLOCKS);
+  /** Whether a READ may fill holes without a wait. @throws Wait for the quota */
+  hasRoom(op: Op, inode: InodeRec, r: ReadIn): boolean {
+    if (this.needsFlush) return false;
+    if (r.mappable === undefined) return true;
+    return !this.isOverQuota(op, inode) && this.d.gate.roomBlocks(inode.ino, FAULT_BLOCKS) > 0;
+  }
+
+  /**
+   * Returns if the READ of one page may fill a hole.
+   * @throws Wait; EDQUOT or ENOSPC for a fault, which then raises SIGBUS
+   */
+  requireRoom(op: Op, call: Call, inode: InodeRec, r: ReadIn): void {
+    const { gate } = this.d;
+    const isFull = (): boolean => gate.writebackBlocksMax === 0;
+    if (this.needsFlush && !isFull()) {
+      op.unlockAll();
+      throw new Wait(this.flush());
+    }
+    if (this.hasRoom(op, inode, r)) return;
+
+    const isOverQuota = r.mappable !== undefined && this.isOverQuota(op, inode);
+    if (!this.isFault(op, call, r)) return;
+    if (isOverQuota) throw errnoError('EDQUOT');
+    if (!isFull()) throw gate.waitForRoom(inode.ino, inode.onlineBlocks > 0, FAULT_BLOCKS);
+
+    op.unlockAll();
+    throw new Wait(this.flush().then(() => { if (isFull()) throw errnoError('ENOSPC'); }));
+  }
+
+  get spareBlocks(): number {
+    return this.blocks === 0 ? Infinity : this.d.gate.spareBlocks(this.blocks);
+  }
+
+  waitForSpare(needBlocks: number): Wait {
+    return new Wait(this.makeSpare(needBlocks), { unlock: true });
+  }
+
+  requireSpare(op: Op, lock: LockPtr, ino: number, first: number, last: number): void {
+    const { spareBlocks } = this;
+    if (last - first < spareBlocks || op.duringDrain === true) return;
+
+    const needBlocks = this.d.map.unmappedBlocks(lock, ino, first, last);
+    if (needBlocks > spareBlocks) throw this.waitForSpare(needBlocks);
+  }
+
+  /** The first and the last hole of a request can each get a preallocation. */
+  preallocBlocks(lenBlocks: number): number {
+    return Math.max(0, Math.floor((this.spareBlocks - lenBlocks) / 2));
+  }
+
+  /**
+   * Call before a commit that the server has requested. It may then take half of this mount's free
+   * blocks for another one. @returns what to wait for, if anything; it never rejects
+   */
+  beforeSharing(): Promise<void> | null {
+    return this.spareBlocks === 0 ? this.flush() : null;
   }
 
   noteFilled(ino: number, range: BlockRange, blocks: number): void {
+    // Only readers get here on a full device. Writers would have to flush their pages forever.
+    if (this.d.gate.writebackBlocksMax === 0) return;
+
     const holes = this.holes.getOrInsert(ino, { blocks: 0, ranges: [] });
     holes.blocks += blocks;
     this.blocks += blocks;
@@ -151,6 +193,25 @@ export class MappedHoles {
     }
   }
 
+  /** Holes that were filled during a flush could use up the room that its waiter needs. */
+  private get needsFlush(): boolean {
+    return this.flushing !== null || this.blocks >= this.d.gate.writebackBlocksMax;
+  }
+
+  /** @throws Wait */
+  private isOverQuota(op: Op, inode: InodeRec): boolean {
+    return this.d.cx.quotas.isExceeded(op, SQ_OP_DATA, inode);
+  }
+
+  /** Whether a READ may be for a mapping that can be written. @throws Wait */
+  private isFault(op: Op, call: Call, { mappable }: ReadIn): boolean {
+    if (mappable === undefined) return false;
+
+    // read(2) of a direct handle fills no page, but a system call's buffer can be in the mapping.
+    const reason = this.reasonOf(op, call);
+    return reason === 'fault' || (reason === 'other' && mappable === 'direct');
+  }
+
   /** @throws Wait while the caller is inspected */
   private reasonOf(op: Op, call: Call): SleepReason {
     const { callers, clock } = this.d;
@@ -171,16 +232,26 @@ export class MappedHoles {
     }));
   }
 
-  /** Halves the count, beginning with the files that have the most. Never rejects. */
-  private async flush(): Promise<void> {
+  /** A commit is cheaper than a flush, and enough if the server has free blocks. */
+  private async makeSpare(needBlocks: number): Promise<void> {
+    await this.d.gate.refill();
+    if (this.spareBlocks < needBlocks) await this.flush();
+  }
+
+  /** Never rejects. */
+  private flush(): Promise<void> {
+    return this.flushing ??= this.halve().finally(() => { this.flushing = null; });
+  }
+
+  /** Reduces the count to half of the share, beginning with the files that have the most. */
+  private async halve(): Promise<void> {
     const { gate, kernel, clock } = this.d;
     const failed = (e: unknown): void => { this.d.failed('flushing mapped pages', e); };
     this.writingBack ??= Promise.resolve(kernel.writeBackAll?.()).catch(failed)
       .finally(() => { this.writingBack = null; });
     await withTimeout(clock, WRITEBACK_TIMEOUT_MS, this.writingBack);
 
-    // That commit has refilled the pool, so the gate cannot tell from it what other mounts use.
-    await gate.measure().catch(failed);
+    await gate.refill().catch(failed);
 
     const largestFirst = [...this.holes].sort(([, a], [, b]) => b.blocks - a.blocks);
     for (const [ino] of largestFirst) {

@@ -17,7 +17,7 @@
  * have no rules. Source: quota.md 2 to 4.
  */
 import {
-  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal, SQ_NS_GID, SQ_OP_DATA,
+  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal, SQ_NS_GID,
 } from '../core/format.js';
 import type { Items, LockPtr, WideKey } from '../core/items.js';
 import { ABSENT } from '../core/items.js';
@@ -106,15 +106,6 @@ export class Quotas {
   }
 
   /**
-   * Whether mmap writeback may allocate blocks. A lock that is being revoked waits for its
-   * writeback, so that does not wait for the QUOTA lock in turn. @throws Wait, EIO
-   */
-  allowsWriteback(op: Op, inode: InodeRec): boolean {
-    if (op.duringDrain === true && this.rules === null) return true;
-    return !this.isExceeded(op, SQ_OP_DATA, inode);
-  }
-
-  /**
    * The rule number `index` among those that match a user, any of their groups and a project, with
    * the total that it compares. @returns null after the last one @throws Wait, EIO
    */
@@ -133,7 +124,8 @@ export class Quotas {
     return null;
   }
 
-  private isExceeded(op: Op, quotaOp: number, inode: InodeRec): boolean {
+  /** `check` without the error. @throws Wait, EIO */
+  isExceeded(op: Op, quotaOp: number, inode: InodeRec): boolean {
     if (this.empty || this.cx.isUnrestricted) return false;
     const { projHi, projLo, uid, gid } = inode;
     const name = `${quotaOp} ${projHi} ${projLo} ${uid} ${gid}`;

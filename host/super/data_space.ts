@@ -68,7 +68,7 @@ export class SpaceMaker {
 
   run(): Promise<void> {
     if (!this.trans.tree.dataExtents.low) return this.trans.commit();
-    this.running ??= this.make().finally(() => { this.running = null; });
+    this.running ??= this.make(1).finally(() => { this.running = null; });
     return this.running;
   }
 
@@ -76,6 +76,12 @@ export class SpaceMaker {
   async reclaim(): Promise<void> {
     await this.removed();
     await this.trans.commit();
+  }
+
+  /** Commits, and searches for space if the mount then has fewer free blocks than `minBlocks`. */
+  async refill(minBlocks: number): Promise<void> {
+    await this.trans.commit();
+    if (this.trans.tree.dataExtents.totalAvail < minBlocks) await this.make(minBlocks);
   }
 
   /**
@@ -94,7 +100,7 @@ export class SpaceMaker {
     return this.clock.monotonicMs() - this.failed.atMs < SEARCH_PAUSE_MS;
   }
 
-  private async make(): Promise<void> {
+  private async make(minBlocks: number): Promise<void> {
     const { trans, clock, others } = this;
     let changes: number;
     // A commit that brings nothing makes the server ask the others. Their commits are the answer.
@@ -104,9 +110,10 @@ export class SpaceMaker {
       changes = this.coming.changes;
       const isAnswered = asked !== null && await others.committedSeq() >= asked.seq;
       await trans.commit();
-      if (trans.tree.dataExtents.totalAvail > 0) return;
+      const { totalAvail } = trans.tree.dataExtents;
+      if (totalAvail >= minBlocks) return;
       if (asked !== null) {
-        const isHeld = await others.freeBlocks() >= SCRAP_BLOCKS;
+        const isHeld = await others.freeBlocks() - totalAvail >= SCRAP_BLOCKS;
         const limitMs = !others.sharesBlocks() ? NO_SHARING_MS
           : isHeld ? HELD_BLOCKS_MS : FREED_BLOCKS_MS;
         if (isAnswered ? !isHeld || ++answers === ANSWERS_MAX

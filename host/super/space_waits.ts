@@ -46,6 +46,13 @@ const BLOCKING_MS = 30_000;
 const WRITEBACK_WAIT_MS = 10_000;
 /** Of the reserve. The rest is for other mounts, for staging, and for writers' overruns. */
 const WRITEBACK_SHARE = 1 / 8;
+/** Of this mount's free blocks, if there is no reserve. A commit can halve them. */
+const WRITEBACK_POOL_SHARE = 1 / 4;
+/**
+ * With fewer free blocks, the mount is full for mmap. Smaller shares would need a flush for every
+ * few pages, and a flush would not leave room for a write of 1 MiB.
+ */
+const WRITEBACK_POOL_MIN_BLOCKS = 768;
 /** Below 1, so that commits reach the reserve in a few steps. */
 const KEPT_SHARE = 0.75;
 /** An fallocate of up to this size is treated like a write request: it is not announced. */
@@ -63,6 +70,8 @@ export interface SpaceWaitDeps {
   transSeq(): number;
   /** Waits for pending deletions, and commits. */
   reclaim(): Promise<void>;
+  /** Commits. If the pool then has fewer blocks, it waits for deletions and for other mounts. */
+  refill(minBlocks: number): Promise<void>;
   /** Of the whole volume, as committed. */
   freeBlocks(): Promise<number>;
   readPromises(): Promise<ReadonlyMap<string, Uint8Array>>;
@@ -187,7 +196,21 @@ export class SpaceWaits implements SpaceGate {
   }
 
   get writebackBlocksMax(): number {
-    return this.reserveBlocks === 0 ? Infinity : this.reserveBlocks * WRITEBACK_SHARE;
+    if (this.reserveBlocks > 0) return this.reserveBlocks * WRITEBACK_SHARE;
+
+    // Any mount can allocate the other free blocks of the volume.
+    const { totalAvail } = this.d.pool;
+    return totalAvail < WRITEBACK_POOL_MIN_BLOCKS ? 0 : totalAvail * WRITEBACK_POOL_SHARE;
+  }
+
+  spareBlocks(writebackBlocks: number): number {
+    if (this.reserveBlocks > 0) return Infinity;
+    return Math.max(0, this.d.pool.totalAvail - writebackBlocks / WRITEBACK_POOL_SHARE);
+  }
+
+  /** A pool that a commit has refilled does not show what other mounts use of the reserve. */
+  refill(): Promise<void> {
+    return this.reserveBlocks > 0 ? this.measure() : this.d.refill(WRITEBACK_POOL_MIN_BLOCKS);
   }
 
   /** Unlike write(2), writeback cannot look for promises once the device is full. */
@@ -197,11 +220,6 @@ export class SpaceWaits implements SpaceGate {
     const refreshed = this.refresh().catch(() => undefined);
     const isFirst = this.refreshedMs === -Infinity;
     if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
-  }
-
-  async measure(): Promise<void> {
-    const { spentBlocks } = this.d.pool;
-    this.measured = { freeBlocks: await this.d.freeBlocks(), spentBlocks };
   }
 
   announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {
@@ -237,6 +255,11 @@ export class SpaceWaits implements SpaceGate {
   private get freeBlocks(): number {
     const { freeBlocks, spentBlocks } = this.measured;
     return Math.max(0, freeBlocks - (this.d.pool.spentBlocks - spentBlocks));
+  }
+
+  private async measure(): Promise<void> {
+    const { spentBlocks } = this.d.pool;
+    this.measured = { freeBlocks: await this.d.freeBlocks(), spentBlocks };
   }
 
   /** The agents free at least twice the reserve, so a writer never waits for more than that. */

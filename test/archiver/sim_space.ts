@@ -30,6 +30,7 @@ export class SimSpace {
       localPromise: PROMISE + hex16(mount.rid),
       transSeq: () => Number(mount.seq ?? cluster.nextSeq()),
       reclaim: () => ifUp(() => { mount.commit(); }),
+      refill: () => ifUp(() => { mount.commit(); }),
       freeBlocks: () => ifUp(() => this.freeBlocks),
       readPromises: () => ifUp(() => new Map([...mount.lookup(AGENTS_FILE)?.xattrs ?? []]
         .filter(([name]) => name.startsWith(PROMISE)))),

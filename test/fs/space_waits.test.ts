@@ -88,6 +88,7 @@ class Rig {
       pool: { get totalAvail() { return free(); }, get openedAvail() { return opened(); },
         get spentBlocks() { return spent(); } },
       reclaim: () => Promise.resolve().then(() => { this.commit(); }),
+      refill: () => Promise.resolve().then(() => { this.commit(); }),
       freeBlocks: () => Promise.resolve(this.openedAvail),
       readPromises: () => {
         if (!this.hasPromised) return Promise.resolve(new Map());

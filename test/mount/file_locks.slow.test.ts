@@ -476,7 +476,7 @@ t.test('a leader without file locks receives neither FILE_LOCK nor its flag', as
   await replaceLeader(true);
   t.equal(await world.run(waiting), 'ENOLCK', 'a waiter does not get a lock that is held');
   t.equal(await world.run(set(b, lock(exclusive, 20, 20))), 'ENOLCK', 'nor is any other granted');
-  await t.rejects(world.run(Promise.resolve(b?.test(lock(shared)))), { errno: 'ENOLCK' }, 'GETLK');
+  await t.rejects(world.run(Promise.resolve(b?.test(lock(shared)))), /no file locks/, 'GETLK');
   t.equal(await world.run(set(a, lock(FileLockMode.none, 0, 4))), 'ok', 'the holder can unlock');
   t.equal(warnings.filter((w) => w.includes('locks=local')).length, 2, 'both log the way out');
   t.strictSame(doctor(), ['warning']);

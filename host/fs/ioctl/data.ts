@@ -10,7 +10,7 @@
  * Checks on the struct alone come first, in the order of `ioctl.md` 3. Checks that depend on the
  * file run under its lock, and again in each transaction.
  */
-import { toPos } from '../../core/bytepos.js';
+import { blocksRoundUp, toPos } from '../../core/bytepos.js';
 import { O_APPEND, O_DIRECT, O_DSYNC } from '../../env/arch.js';
 import type { Op } from '../../mount/op.js';
 import { MODE_WRITE } from '../../mount/op.js';
@@ -18,6 +18,7 @@ import type { ErrnoName } from '../../observe/errors.js';
 import { errnoError } from '../../observe/errors.js';
 import type { FsContext } from '../context.js';
 import { isProtected } from '../context.js';
+import type { DataContext } from '../data_context.js';
 import type { BlockRange } from '../exclusive.js';
 import type { Inodes } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
@@ -41,7 +42,7 @@ export const MOVE_STAGE = 1n;
 const NOT_FOR_STAGING = O_APPEND | O_DSYNC | O_DIRECT;
 
 export interface DataDeps extends Pick<CallerDescriptors, 'fileOf'> {
-  data: { cx: FsContext };
+  data: Pick<DataContext, 'cx' | 'writeback'>;
   inodes: Inodes;
   openFiles: OpenFiles;
   releases: Releases;
@@ -163,9 +164,12 @@ function stageStep(d: DataDeps, inv: Invocation<ArgOf<'STAGE'>>): Step {
   };
   let staged = 0;
   return (op) => {
-    check(d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-    const bytes = inv.load(bufPtr + BigInt(staged), Math.min(length - staged, STAGE_MAX_BYTES));
+    const lock = op.lockInode(ino, MODE_WRITE);
+    check(d.inodes.read(lock, ino));
+    const lenBytes = Math.min(length - staged, STAGE_MAX_BYTES);
     const first = Number(offset / BLOCK_BYTES) + staged / Number(BLOCK_BYTES);
+    d.data.writeback?.requireSpare(op, lock, ino, first, first + blocksRoundUp(lenBytes) - 1);
+    const bytes = inv.load(bufPtr + BigInt(staged), lenBytes);
     return d.stages.stage(op, ino, first, bytes, check).then(async (n) => {
       staged += n;
       await d.stages.throttle(op, ino, n);

@@ -1,6 +1,6 @@
 /**
  * Programs that write through mmap and never call msync(2), as numpy does. They wait for the
- * agent to make room. If there can be none, they get SIGBUS, or the loss is reported.
+ * agent to make room. If there can be none, they get SIGBUS.
  */
 import { execFile } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -166,31 +166,3 @@ void t.test('a reader of holes advances if one readahead would use the share', o
     const readsPerPage = (readRequests(node.show('debug/metrics')) - before) / (2 * MIB / BLOCK);
     t.ok(readsPerPage < 2, `${readsPerPage} READ requests per page`);
   });
-
-void t.test('without an agent, a full device drops pages and reports that', options, async (t) => {
-  const cluster =
-    await ClusterMounts.start('dropped-pages', { members: 1, dataBytes: DEVICE_MIB * MIB });
-  t.teardown(() => cluster.end());
-  const node = cluster.node(0);
-  const findings = async (): Promise<unknown[]> => {
-    const { out } = await node.scoutfs('doctor', '--json', node.mnt);
-    return (JSON.parse(out) as { findings: { check: string }[] }).findings
-      .filter(({ check }) => check === 'dropped pages');
-  };
-
-  await run('fallocate', ['-l', '28M', node.p('other')]);
-  await write(8, node.p('part'));
-  const lost = (await wrongPages(8, node.p('part'))).length;
-  t.ok(lost >= 4 * MIB / BLOCK, 'no reader gets cached pages that the file lacks');
-  t.match(node.show('debug/metrics'), new RegExp(`dropped_pages_total\\D*${lost}\\b`),
-    'each is counted');
-
-  fs.renameSync(node.p('part'), node.p('result'));
-  const { ino } = fs.statSync(node.p('result'));
-  t.match(node.logText(), `data written to inode ${ino} through mmap is lost`);
-  t.match(await findings(), [{ level: 'trouble', text: `${node.p('result')} lacks` }]);
-
-  fs.rmSync(node.p('other'));
-  await write(8, node.p('result'));
-  t.strictSame(await findings(), [], 'the finding ends when the file is written again');
-});
