@@ -2,8 +2,8 @@
  * Refuses to open a file under retention with O_RDWR, as ext4 does for an immutable file.
  *
  * Such a handle could be mapped, and the kernel does not ask before it dirties a page, so the write
- * could only be discarded later. But RELEASE and STAGE need a writable handle, and apply to retained
- * files too. Their callers are exempt, because they do not map the file.
+ * could only be discarded later. But RELEASE and STAGE need a writable handle, and apply to
+ * retained files too. Their callers are exempt, because they do not map the file.
  *
  * Invariant: the exemption grants no access, since writes and writeback check retention themselves.
  * It may therefore rely on flags and names that a process can choose. Spec: fuse.md 5.9.

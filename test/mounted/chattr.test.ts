@@ -55,7 +55,7 @@ t.test('chattr +i', { skip, timeout: TIMEOUT_MS }, async (t) => {
   t.match(run(rig.mnt, `${asUser(1000)} chattr -i file`), 'Operation not permitted', 'the owner');
   t.match(run(rig.mnt, `${asUser(1000)} sh -c ': <>file'`), 'Operation not permitted');
   await (await openFile(rig.file('file'), 'r+')).close();
-  t.equal(run(rig.mnt, `cp /bin/sh ../scoutfs; ../scoutfs -c ': <>file'`), '', "upstream's command");
+  t.equal(run(rig.mnt, `cp /bin/sh ../scoutfs; ../scoutfs -c ': <>file'`), '', "upstream's tool");
   {
     // As agents built for upstream do.
     await using root = await openFile(rig.mnt);

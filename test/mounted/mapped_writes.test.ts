@@ -41,7 +41,8 @@ interface Ended { signal?: string; stdout: string }
 /** @returns how the script has ended, and the end of the last page that it has stored into */
 async function python(script: string): Promise<{ ended: string; storedBytes: number }> {
   const { signal = 'ok', stdout }: Ended =
-    await promisify(execFile)('python3', ['-c', PRELUDE + script]).catch((e: unknown) => e as Ended);
+    await promisify(execFile)('python3', ['-c', PRELUDE + script])
+      .catch((e: unknown) => e as Ended);
   return { ended: signal, storedBytes: Number(stdout.trim().split('\n').at(-1)) };
 }
 
@@ -104,7 +105,7 @@ os.chown('${file}', 4001, 0)
 store(pages, 65536, len(pages))`, 'SIGBUS');
   t.ok(beforeLimit <= 4 * MIB, `the quota has stopped the writer: ${beforeLimit} bytes`);
 
-  await t.test('a mapping that is older than retention loses data, which is reported', async (t) => {
+  await t.test('the loss through a mapping that is older than retention is reported', async (t) => {
     const findings = async (): Promise<unknown[]> => {
       const { out } = await a.scoutfs('doctor', '--json', a.mnt);
       return (JSON.parse(out) as { findings: { check: string }[] }).findings

@@ -84,7 +84,7 @@ export async function ioctlTargets(tid: number, ino: number): Promise<CallerFile
   return ioctlFiles(tid, ino, procRoot());
 }
 
-/** Whether a thread's ioctl on an inode came through a read-only mount. False if that is unknown. */
+/** Whether a thread's ioctl on an inode came through a read-only mount. False if unknown. */
 export function isOnReadOnlyMount(tid: number, device: string, ino: number, procDir = procRoot()):
 boolean {
   const readOnlyMount = new RegExp(`^\\d+ \\d+ ${device} \\S+ \\S+ ro[, ]`, 'm');

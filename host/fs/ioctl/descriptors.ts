@@ -12,7 +12,9 @@
  */
 import type { Env } from '../../env/env.js';
 import type { CallerFile } from '../../env/os/caller_file.js';
-import { callerFile, ioctlTargets, isOnReadOnlyMount, withDevice } from '../../env/os/caller_file.js';
+import {
+  callerFile, ioctlTargets, isOnReadOnlyMount, withDevice,
+} from '../../env/os/caller_file.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Caller } from '../vfs.js';
 

@@ -212,7 +212,8 @@ for source in *others, 999, read("/part"): move(source, "/whole")`, { setup }),
     st.equal(await caller(`
 part, whole = (os.open("jail/" + name, os.O_RDWR) for name in ("part", "whole"))
 os.chroot("bound/jail")
-for source, target in (read("/part"), read("/whole")), (read("/part"), whole), (part, read("/whole")):
+ro_part, ro_whole = read("/part"), read("/whole")
+for source, target in (ro_part, ro_whole), (ro_part, whole), (part, ro_whole):
     call(target, ${IOCTLS.MOVE_BLOCKS.cmd}, struct.pack("<6Q", source, 0, 8192, 1 << 20, 0, 0))`,
     { setup: 'mount --bind -o ro . bound' }), 'EBADF EBADF EBADF', 'a read-only bind mount');
     st.strictSame(['part', 'whole'].map((name) => fs.readFileSync(a.p(`jail/${name}`))), before);
