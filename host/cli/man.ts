@@ -107,6 +107,8 @@ const FILES: readonly Entry[] = [
   ['/etc/scoutfs/scoutfs-fenced.conf', 'The configuration of scoutfs-fenced(8)'],
   ['/etc/scoutfs/fence-agents.conf', 'The usual place of its table of fence devices'],
   ['/etc/scoutfs/tape/TARGET.yaml', 'The configuration of a tape target'],
+  ['/var/lib/scoutfs/inodes/', 'The next inode number of each volume, so that none is issued ' +
+    'again after a rollback. If SCOUTFS_RUN_DIR is set, .inodes is in the run directory'],
   ['/var/lib/scoutfs/tape/TARGET/', 'The default place of its index; tape scan rebuilds it'],
   ['/usr/libexec/scoutfs/installations/', 'The copies of the .deb or .rpm from which programs ' +
     'run. An upgrade keeps those that are in use; scoutfs restart moves a mount to the newest'],

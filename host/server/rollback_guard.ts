@@ -3,17 +3,20 @@
  *
  * Such a volume is in the state of a dump that was loaded beside its old data device, so it gets
  * the same counters (core/load_gap.ts). The archive then checks its blocks before it copies any.
+ * Ordinary mounts refuse it (super/rollback_refusal.ts), so this server is that of a recovery.
  *
  * Invariants
  *   - the data mark has a stable seq, and is durable before the metadata mark gets that seq
  *   - marks are overwritten only after they were read, and the advanced counters are stable
+ *   - a rollback is recorded as pending before the counters advance, and no server clears that
  *   - no commit waits for a mark, and the data device delays a start or stop only for a moment
  *
  * Spec: super.md 3.1.
  */
 import { counterAfterLoad, nextInoAfterLoss } from '../core/load_gap.js';
 import type { DeviceRole } from '../disk/rollback_marks.js';
-import { rollbackText, rolledBackDevice, writeRollbackMark } from '../disk/rollback_marks.js';
+import { findRollback, recordRollback, rollbackText, writeRollbackMark }
+  from '../disk/rollback_marks.js';
 import type { TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
@@ -22,8 +25,6 @@ import type { ServerContext } from './context.js';
 
 /** Each data mark costs a flush of the data device. */
 const PAUSE_MS = 5000;
-/** Snapshots of an idle volume that are this far apart still match. */
-const METADATA_LAG_MS = 60_000;
 /** A data device that hangs must not leave the cluster without a server. Disks may spin up. */
 const START_MAX_MS = 20_000;
 const STOP_MAX_MS = 2000;
@@ -31,8 +32,9 @@ const RETRY_MS = 60_000;
 
 export class RollbackGuard {
   private state: 'new' | 'running' | 'stopping' | 'stopped' = 'new';
-  /** Of the last data mark, which is durable. */
+  /** Of the last marks. That of the data device is durable. */
   private markedSeq = 0;
+  private pending: DeviceRole | null = null;
   private isPausing = false;
   /** All writes run one after the other. It never rejects. */
   private writes = Promise.resolve();
@@ -51,8 +53,8 @@ export class RollbackGuard {
    */
   async start(isLate = false): Promise<void> {
     const { clock, commits, metaDevice, dataDevice } = this.s;
-    const reading = rolledBackDevice(metaDevice, dataDevice, commits.stable)
-      .then((role) => ({ role }), asScoutfsError);
+    const reading = findRollback(metaDevice, dataDevice, commits.stable)
+      .then((rollback) => ({ rollback }), asScoutfsError);
     const found = await withTimeout(clock, START_MAX_MS, reading) ??
       errnoError('EIO', `${dataDevice.path} does not respond`);
     if (found instanceof Error) {
@@ -64,10 +66,12 @@ export class RollbackGuard {
       return;
     }
 
-    if (found.role !== null) {
-      this.s.log.warn(`server: ${rollbackText(found.role, metaDevice, dataDevice)}`);
+    const { rollback } = found;
+    this.pending = rollback?.older ?? null;
+    if (rollback?.isNew === true) {
+      this.s.log.warn(`server: ${rollbackText(rollback.older, metaDevice, dataDevice)}`);
       if (isLate) return;
-      await this.treatAsLoad(found.role);
+      await this.treatAsLoad(rollback.older);
     }
     if (this.state === 'new' && this.openData !== undefined) this.state = 'running';
   }
@@ -77,9 +81,7 @@ export class RollbackGuard {
     if (this.state !== 'running' || this.isPausing || !this.isDue) return;
 
     this.isPausing = true;
-    void this.write(() => this.markData()).then(() => {
-      const seq = this.markedSeq;
-      this.later(METADATA_LAG_MS, () => { void this.write(() => this.markMetadata(seq)); });
+    void this.write(() => this.markBoth()).then(() => {
       this.later(PAUSE_MS, () => {
         this.isPausing = false;
         this.committed();
@@ -93,8 +95,7 @@ export class RollbackGuard {
     for (const timer of this.timers) timer.cancel();
 
     const last = this.write(async () => {
-      if (this.isDue) await this.markData();
-      await this.markMetadata(this.markedSeq);
+      if (this.isDue) await this.markBoth();
     });
     const closed = last.then(() => this.dataDevice?.close()).catch(() => undefined);
     await withTimeout(this.s.clock, STOP_MAX_MS, closed);
@@ -102,12 +103,13 @@ export class RollbackGuard {
   }
 
   private async treatAsLoad(role: DeviceRole): Promise<void> {
-    const { clock, commits } = this.s;
+    const { clock, commits, metaDevice } = this.s;
 
     // A higher seq would hide from the sync log's guard that this device is outdated.
     const isReadOnly = this.openData === undefined;
     if (isReadOnly && role === 'metadata' && commits.stable.syncLog === true) return;
 
+    await recordRollback(metaDevice, commits.stable, role);
     await commits.transact(() => {
       commits.raiseSeq(counterAfterLoad(commits.seq, clock.now()));
       commits.sup.nextIno = nextInoAfterLoss(commits.sup.nextIno, clock.now(), null);
@@ -136,23 +138,23 @@ export class RollbackGuard {
     return this.writes;
   }
 
-  private async markData(): Promise<void> {
+  private async markBoth(): Promise<void> {
     const sb = this.s.commits.stable;
     const data = this.dataDevice ??= await this.openData?.() ?? null;
     if (data === null || this.state === 'stopped') return;
 
-    await writeRollbackMark(data, 'data', sb, sb.seq);
+    await writeRollbackMark(data, 'data', sb, { seq: sb.seq, pending: null });
     await data.flush();
+    await this.markMetadata(sb.seq);
     this.markedSeq = sb.seq;
   }
 
   /** If this write is lost, the earlier mark still holds. */
   private async markMetadata(seq: number): Promise<void> {
     const { commits, metaDevice } = this.s;
-    const isReset = this.state === 'new';
-    if (this.state === 'stopped' || (seq === 0 && !isReset)) return;
+    if (this.state === 'stopped') return;
 
-    await writeRollbackMark(metaDevice, 'metadata', commits.stable, seq);
+    await writeRollbackMark(metaDevice, 'metadata', commits.stable, { seq, pending: this.pending });
   }
 
   private warn(verb: string, e: unknown): void {

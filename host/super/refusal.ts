@@ -17,6 +17,7 @@ import { findServer, presentSlots } from '../server/quorum/quorum_block.js';
 import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
 import { shellWord } from '../util/text.js';
 import { DATA_IN_USE } from './data_owner.js';
+import { ROLLED_BACK } from './rollback_refusal.js';
 import { SYNC_LOG_OUTDATED } from './sync_log_guard.js';
 import { probeSyncLogs } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
@@ -37,7 +38,7 @@ export function needsAdministrator(error: ScoutfsError): boolean {
   if (error.code === VOLUME_CORRUPT) return corruptionOf(error)?.id !== 'BLOCK_READ';
   // A daemon of this host that has the slot may be about to exit.
   if (error.code === 'SLOT_IN_USE') return error.data['pid'] === undefined;
-  return [DATA_IN_USE, SYNC_LOG_OUTDATED].includes(error.code);
+  return [DATA_IN_USE, ROLLED_BACK, SYNC_LOG_OUTDATED].includes(error.code);
 }
 
 function readOnlyAdvice({ options }: OpenVolume): string {

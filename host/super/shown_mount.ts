@@ -80,7 +80,10 @@ export function membersView(clock: Clock, client: MountClient, vol: Volume): Mem
       fenced: client.member?.isLeader === true ? client.member.fenceVictims : null,
     }),
   });
-  client.feed.onSuper = (sb) => { members.polled(sb); };
+  client.feed.onSuper = (sb) => {
+    members.polled(sb);
+    vol.onNextIno?.(sb.nextIno);
+  };
   return members;
 }
 

@@ -11,6 +11,7 @@
  */
 import type { SuperBlock } from '../core/format.js';
 import { BroadcastProbe } from '../disk/broadcast_probe.js';
+import { rollbackAdvice } from '../disk/rollback_marks.js';
 import { readOfflineSuper } from '../disk/super.js';
 import { recordsBeforeData } from '../disk/sync_log/changes.js';
 import { dataMismatch, newerStamp } from '../disk/sync_log/data_stamp.js';
@@ -19,7 +20,6 @@ import { readSyncLog } from '../disk/sync_log/read.js';
 import type { Env } from '../env/env.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
-import { shellWord } from '../util/text.js';
 import { probeDataOwner } from './data_owner.js';
 import { openTransactions } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
@@ -85,18 +85,15 @@ async function checkLoggedData(env: Env, vol: OpenVolume): Promise<void> {
 }
 
 function outdatedLog(vol: OpenVolume, reason: string): ScoutfsError {
-  return refusal(vol, `its sync log could overwrite newer file data, because ${reason}`);
+  return refusal(vol, `its sync log could overwrite newer file data, because ${reason}`,
+    '; if both devices were copied at the same moment, repair with --replay-sync-log instead');
 }
 
-/** Names no option that loses data: if only the super block is old, a repair finds the rest. */
-function refusal(vol: OpenVolume, cause: string): ScoutfsError {
-  const meta = vol.metaDevice.path;
-  const data = vol.dataDevice.path;
-  return new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL', {
-    message: `${meta}: ${cause}; use the current metadata device, read this one with ` +
-      '-o norecovery, or to continue from it, run ' +
-      `scoutfs repair --crashed ${shellWord(meta)} ${shellWord(data)}`,
-  });
+function refusal({ metaDevice, dataDevice }: OpenVolume, cause: string, alternative = ''):
+ScoutfsError {
+  const advice = rollbackAdvice(metaDevice, dataDevice) + alternative;
+  return new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL',
+    { message: `${metaDevice.path}: ${cause}; use the current metadata device, ${advice}` });
 }
 
 /** Why the metadata device is outdated; null if nothing shows that. @throws EIO */

@@ -63,6 +63,8 @@ export interface Volume extends OpenVolume {
   countCrossings: boolean;
   /** See `StartOptions`. */
   isUnrestricted?: boolean | undefined;
+  /** Gets the volume's next inode number, when the mount learns it. */
+  onNextIno?: (ino: number) => void;
 }
 
 /** A random mount id: never 0, never all ones. @throws EIO if the source keeps returning those */

@@ -18,7 +18,7 @@
  * 9.1 and the invariants of each subject.
  */
 import type { SuperBlock } from '../core/format.js';
-import { rollbackText, rolledBackDevice } from '../disk/rollback_marks.js';
+import { explainRollback, findRollback } from '../disk/rollback_marks.js';
 import type { Device } from '../env/device.js';
 import { realRandom } from '../env/random.js';
 import { ReplayedView } from '../server/sync_log_view.js';
@@ -79,9 +79,9 @@ Promise<CheckReport> {
   if (view !== null) summary.sync_log_records = reportSyncLogs(view.logs, report);
   if (view !== null && sb !== null) await checkDataStamp(data, sb, report);
 
-  const older = sb !== null && opts.readsFreeBlocks === true
-    ? await rolledBackDevice(meta, data, sb).catch(() => null) : null;
-  if (older !== null) report.note('CHK_ROLLBACK', rollbackText(older, meta, data));
+  const rollback = sb !== null && opts.readsFreeBlocks === true
+    ? await findRollback(meta, data, sb).catch(() => null) : null;
+  if (rollback !== null) report.note('CHK_ROLLBACK', explainRollback(rollback, meta, data));
 
   for (const [id, n] of report.counts) summary.counts[id] = n;
   return { findings: report.findings, notes: report.notes, summary };

@@ -9,6 +9,7 @@
  *   survey.ts    the walk of `check`               newer.ts     an outdated super block
  *   data_device.ts   missing file data             reformatted.ts   a mistaken mkfs
  *   sync_logs.ts     fsyncs since the last commit
+ *   rollback.ts      one device is older than the other
  *
  * Invariants
  *   - a file is unchanged or named in the report; it never gets a hole or another file's blocks
@@ -30,7 +31,8 @@ import type { Random } from '../env/random.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import { deviceBlocks, newBlock } from '../disk/block.js';
 import { overlayDevice } from '../disk/overlay.js';
-import { rolledBackDevice } from '../disk/rollback_marks.js';
+import type { DeviceRole } from '../disk/rollback_marks.js';
+import { clearRollback, recordRollback } from '../disk/rollback_marks.js';
 import { newerStamp, writeDataStamp } from '../disk/sync_log/data_stamp.js';
 import type { Mismatch } from './check/ledger.js';
 import { MemoryBudget } from './check/memory.js';
@@ -55,6 +57,8 @@ import { blocksOf, countersOn, searchOutdated } from './repair/newer.js';
 import { Plan } from './repair/plan.js';
 import { makePlan } from './repair/planner.js';
 import { formerVolume } from './repair/reformatted.js';
+import { planRollback } from './repair/rollback.js';
+import type { RollbackOptions, RollbackPlan } from './repair/rollback.js';
 import { RootFinder } from './repair/roots.js';
 import { Scanner, taggedSeq } from './repair/scan.js';
 import type { NextData } from './repair/scan.js';
@@ -77,7 +81,7 @@ const NO_VOLOPT = { setBits: 0n, dataAllocZoneBlocks: 0, futureExpansion: [] };
 
 export type RepairStep = 'scanning' | 'checking' | 'planning' | 'writing' | 'verifying';
 
-export interface RepairOptions extends DataOptions {
+export interface RepairOptions extends DataOptions, RollbackOptions {
   /** Only report. */
   dryRun?: boolean;
   /** Receives the repaired metadata; the metadata device is then only read. */
@@ -90,8 +94,6 @@ export interface RepairOptions extends DataOptions {
   isAllArchived?: boolean;
   /** Leave files with unproven extents in place and online. */
   keepsUnverified?: boolean;
-  /** Keep the super block's state, although the device has a newer one or a former volume. */
-  keepsSuper?: boolean;
   /** Leave owners, modes and ACLs that may be outdated as they are. */
   keepsPermissions?: boolean;
   /** Continue without the sync log records that cannot be replayed. */
@@ -127,6 +129,8 @@ export interface RepairReport {
   notes: string[];
   /** The files whose data looks erased or foreign in the samples. Not a key of `--json`. */
   doubtfulFileCount: number;
+  /** The device that was rolled back without the other one. Not a key of `--json`. */
+  olderDevice?: DeviceRole | undefined;
 }
 
 /**
@@ -227,6 +231,11 @@ class Repair {
     report.damage = [...ofSupers, ...[...badQuorum.values()].flat()];
     const trees = this.findTrees();
     const syncLogs = await this.replaySyncLogs(trees, outdated.length > 0);
+    const rollback = await planRollback({
+      meta, data, known, isCurrent: this.metaSuper !== null, isOutdated: syncLogs.isOutdated,
+    }, opts);
+    report.olderDevice = rollback.older ?? undefined;
+    report.notes.push(...rollback.notes);
     const edits = new Edits(trees);
     const tails = new Tails();
     const survey = new Survey(trees, edits, this.progress('checking'), tails.add);
@@ -234,15 +243,17 @@ class Repair {
     const claimed = evidence.claimedBlocks();
     const lost = await this.lostData(trees, survey, tails, claimed);
     const mismatches = survey.identify([...claimed, ...lost]);
-    report.damage.push(...survey.damage, ...syncLogs.damage);
+    report.damage.push(...survey.damage, ...syncLogs.damage, ...rollback.damage);
     const isMetaValid = await readSuperOrNull(meta) !== null;
     // A bad quorum block or data super block alone needs no new trees.
     const needsTrees = !isMetaValid || survey.damage.length > 0 || outdated.length > 0
       || lost.length > 0 || opts.output !== undefined || opts.slots !== undefined
       || deviceBlocks(data, 'small') < known.totalDataBlocks || syncLogs.damage.length > 0
-      || (supers.data !== undefined && ofSupers.length > 0);
+      || (supers.data !== undefined && ofSupers.length > 0)
+      || (rollback.isAccepted && rollback.advancesInos);
     const build = needsTrees
-      ? await this.plan(new Plan(trees, edits), survey, evidence, mismatches, lost, syncLogs)
+      ? await this.plan(new Plan(trees, edits), survey, evidence, mismatches, lost, syncLogs,
+        rollback)
       : null;
     if (syncLogs.replayedRecords > 0) {
       report.notes.push(`The ${needsTrees ? 'repair' : 'next mount'} replays `
@@ -258,7 +269,7 @@ class Repair {
     this.exclusion.verify();
     if (build === null && report.status === 'consistent') return;
     if (opts.output === undefined) trees.assertProtected();
-    await this.write(build, [...badQuorum.keys()], isMetaValid);
+    await this.write(build, [...badQuorum.keys()], isMetaValid, rollback);
   }
 
   private progress(step: RepairStep): Progress {
@@ -346,7 +357,9 @@ class Repair {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
       mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
       hasOutput: opts.output !== undefined,
-      acceptsOutdated: [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
+      acceptsOutdated: opts.rollback !== undefined ||
+        [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
+      discardsOutdated: opts.rollback !== undefined,
       isDryRun: opts.dryRun === true, hasDataSuper: supers.data !== undefined,
       data: this.fileData, random: opts.random,
     });
@@ -389,8 +402,8 @@ class Repair {
   }
 
   private async plan(plan: Plan, survey: Survey, evidence: Evidence,
-    mismatches: Mismatch[], overwritten: readonly BlockRange[], { discarded }: SyncLogs):
-      Promise<Build> {
+    mismatches: Mismatch[], overwritten: readonly BlockRange[], { discarded }: SyncLogs,
+    rollback: RollbackPlan): Promise<Build> {
     const { known, opts, opts: { output, random }, scanner } = this;
     const { trees, edits } = plan;
     const qconf = quorumFor(known, opts.slots);
@@ -403,8 +416,7 @@ class Repair {
     const aboveAll = Math.ceil((survey.most.ino + 1) / LOCK_INODE_GROUP_NR) * LOCK_INODE_GROUP_NR;
     const nextIno = Math.max(known.nextIno, aboveAll);
     // The new seq hides a rollback from the server, so the inode numbers have to show it.
-    const isLikeLoad = this.metaSuper === null ||
-      await rolledBackDevice(this.meta, this.data, known).catch(() => null) !== null;
+    const isLikeLoad = this.metaSuper === null || rollback.advancesInos;
     const loggedData = trees.replayed?.data ?? new Map<number, Uint8Array>();
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
@@ -447,14 +459,16 @@ class Repair {
     return build;
   }
 
-  private async write(build: Build | null, badQuorum: readonly number[], isMetaValid: boolean):
-      Promise<void> {
+  private async write(build: Build | null, badQuorum: readonly number[], isMetaValid: boolean,
+    rollback: RollbackPlan): Promise<void> {
     const { meta, data, known, supers, exclusion, opts } = this;
     assert(opts.dryRun !== true, 'a dry run writes nothing');
     assert(build !== null || this.report.losses.length === 0, 'losses come with new trees');
     const writesFileData = build !== null && build.loggedData.size > 0;
     const outdatesInput = opts.output !== undefined && known.syncLog === true;
-    if (writesFileData || outdatesInput) await this.fileData.refuseMounted();
+    // The original of an old metadata device may still be in use.
+    const usesData = writesFileData || outdatesInput || rollback.isAccepted;
+    if (usesData) await this.fileData.refuseMounted();
 
     this.isWriting = true;
     opts.onWrite?.();
@@ -464,7 +478,7 @@ class Repair {
       sb = await exclusion.locked(lockable, () => {
         assert(exclusion.isLocked || lockable === null,
           'a volume that can be mounted is locked while its free space is written');
-        return this.commit(build);
+        return this.commit(build, rollback.older);
       });
     } else if (badQuorum.length > 0) {
       await writeSmall(exclusion.guard(meta),
@@ -497,6 +511,7 @@ class Repair {
         || supers.data.totalDataBlocks > sb.totalDataBlocks) {
       await writeDataSuper(data, sb);
     }
+    if (rollback.isAccepted) await clearRollback(opts.output ?? meta, data, sb);
   }
 
   private async deviceToLock(isMetaValid: boolean): Promise<Device | null> {
@@ -508,7 +523,7 @@ class Repair {
     return mayBeUnwritable && !await this.fileData.isLockable() ? fallback : this.data;
   }
 
-  private async commit(build: Build): Promise<SuperBlock> {
+  private async commit(build: Build, older: DeviceRole | null): Promise<SuperBlock> {
     const { exclusion } = this;
     const isInPlace = build.target === this.meta;
     assert(isInPlace === (build.options.placement !== undefined)
@@ -523,6 +538,7 @@ class Repair {
       'the new super block is a later one of the same volume');
     exclusion.verify();
     await this.fileData.write(build.loggedData);
+    if (older !== null) await recordRollback(target, sb, older);
     await writeSmall(target, quorumBlocks(sb.hdr.fsid));
     await writeSmall(target, [[SUPER_BLKNO, superBlockOf(sb)]]);
     return sb;

@@ -282,7 +282,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   tt.notOk(fs.existsSync(dead), 'and gone when its rid was reclaimed');
   tt.match(tree.read('rid'), /^[0-9a-f]{16}\n$/, 'the new one shows its own');
   rig.umount();
-  tt.strictSame(fs.readdirSync(rig.run).sort(), ['.mounts'], 'nothing is left');
+  tt.strictSame(fs.readdirSync(rig.run).sort(), ['.inodes', '.mounts'], 'nothing is left');
   tt.strictSame(rig.idents, []);
   tt.strictSame(rig.check(), [], 'the volume is consistent');
 });

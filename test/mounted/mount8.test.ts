@@ -241,7 +241,8 @@ t.test('a mount that fails in the kernel leaves the cluster', { skip }, async (t
     tt.match(host.sh('PATH=$1:$PATH /sbin/mount.scoutfs "$2" "$3" -o "$4"', rig.dir, rig.data,
       rig.mnt, `metadev_path=${rig.meta},quorum_slot_nr=0`),
     { status: 32, err: /cannot mount on .*mnt: refused/ }, step);
-    tt.strictSame(fs.readdirSync(rig.run).sort(), ['.mounts', 'scoutfs.log'], 'nothing is left');
+    tt.strictSame(fs.readdirSync(rig.run).sort(), ['.inodes', '.mounts', 'scoutfs.log'],
+      'nothing is left');
     tt.equal(rig.checkReport().summary.mountedClients, 0, 'no mount has to be fenced');
   }
 });

@@ -46,7 +46,8 @@ void t.test('a volume that another host has mounted is not overwritten', { skip 
   { status: 1, err: /uses it with another metadata device/ }, 'a snapshot on the same data device');
   t.match(rig.scoutfs('mount', '--log', rig.log, '-o',
     `metadev_path=${snapshot},quorum_slot_nr=0,ro`, data, spare.mnt),
-  { status: 0, err: /mounted with norecovery/ }, 'with ro, it can never become writable');
+  { status: 1, err: /is older than.*-o norecovery/ }, 'with ro, it would show newer file data');
+  rig.must('mount', '--log', rig.log, '-o', `metadev_path=${snapshot},norecovery`, data, spare.mnt);
   rig.must('umount', rig.mnt);
   rig.must('mount', '--log', rig.log, '-o', `metadev_path=${meta},quorum_slot_nr=0`, data, rig.mnt);
   rig.must('umount', spare.mnt);

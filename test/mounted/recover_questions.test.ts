@@ -184,7 +184,7 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     }
     is_clean() {
       cat out; ls /var/lib/scoutfs; grep '/[.]recover/' /proc/mounts || :
-      [ "$(ls -I health -I dump-schedule /var/lib/scoutfs)" = dumps ]
+      [ "$(ls -I health -I inodes -I dump-schedule /var/lib/scoutfs)" = dumps ]
       [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
     }
     interrupt TERM; is_clean

@@ -98,7 +98,8 @@ t.test('a log in the released format is replayed', { skip: skip || skipWithoutZs
   const mountSnapshot = (mode: string) =>
     rig.scoutfs(...rig.mountArgs(`${mode},metadev_path=${join(rig.dir, 'snapshot')}`));
   t.match(mountSnapshot('rw').err, /could overwrite newer file data/);
-  t.match(mountSnapshot('ro'), { status: 0, err: /mounted with norecovery/ });
+  t.match(mountSnapshot('ro'), { status: 1, err: /-o norecovery/ });
+  t.equal(mountSnapshot('norecovery').status, 0);
   showsFsyncs();
   t.strictSame(rig.check(), []);
 });

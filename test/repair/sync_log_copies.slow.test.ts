@@ -204,7 +204,7 @@ t.test('by default, an outdated snapshot is mounted only after a repair', async 
   for (const options of ['ro', 'rw']) await t.rejects(Site.of(snapshot, options), OUTDATED);
   const checked = await checkVolume(meta, snapshot.data, { ...SIM_CHECK, readsFreeBlocks: true });
   t.ok(checked.notes.some(({ id }) => id === 'CHK_SYNC_LOG_STAMP'));
-  await t.rejects(repair(snapshot), /newer metadata.*--keep-super/);
+  await t.rejects(repair(snapshot), /newer metadata.*--accept-rollback/);
   t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired-with-loss' });
   t.equal(await mountAndRead(snapshot), 'ka');
 });
@@ -298,7 +298,7 @@ t.test('sync-log does not revive the device that a restore has replaced', async 
 
   await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
   await changeSyncLog(old.meta, old.data, true, ENV);
-  await t.rejects(mountAndRead(old), { ...OUTDATED, message: /repair --crashed meta data$/ });
+  await t.rejects(mountAndRead(old), { ...OUTDATED, message: /--accept-rollback meta data$/ });
   await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
 
   await changeSyncLog(meta, old.data, true, ENV);
@@ -318,10 +318,10 @@ t.test('a snapshot from before the sync log needs a repair', async (t) => {
   await changeSyncLog(old.meta, old.data, true, ENV);
   await t.rejects(mountAndRead(old), OUTDATED);
   const output = new SimDevice('meta', meta.sizeBytes);
-  await t.rejects(repair(old, { output }), /--keep-super/);
+  await t.rejects(repair(old, { output }), /--accept-rollback/);
 
   await repair(old, { output, keepsSuper: true });
-  await t.rejects(repair(old, { output: new SimDevice('meta', meta.sizeBytes) }), /--keep-super/);
+  await t.rejects(repair(old, { output: new SimDevice('meta', meta.sizeBytes) }), /--accept-rollback/);
 
   await repair(old, { keepsSuper: true });
   t.equal(await mountAndRead(old), 'ka');
@@ -336,5 +336,19 @@ t.test('a repair with an output outdates its input', async (t) => {
 
   const used = await Site.of({ ...v, meta: output });
   const old = copyOf({ meta: v.meta, data: used.v.data });
-  await t.rejects(repair(old, { output: new SimDevice('meta', v.meta.sizeBytes) }), /--keep-super/);
+  await t.rejects(repair(old, { output: new SimDevice('meta', v.meta.sizeBytes) }), /--accept-rollback/);
 });
+
+for (const logsData of [false, true]) {
+  t.test(`the repair that a mount names accepts a snapshot (logged data: ${logsData})`, async (t) => {
+    const s = await Site.logged(logsData);
+    const meta = s.v.meta.copy({});
+    await s.fsync('a', 'b');
+    await s.commit();
+    const snapshot = copyOf({ meta, data: s.v.data });
+
+    await t.rejects(mountAndRead(snapshot), /repair --crashed --accept-rollback meta data/);
+    t.match(await repair(snapshot, { rollback: 'accept' }), { status: 'repaired-with-loss' });
+    t.match(await mountAndRead(snapshot), /^kb?$/);
+  });
+}

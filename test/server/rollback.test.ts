@@ -3,21 +3,29 @@
  */
 import t from 'tap';
 import { LOAD_GAP } from '../../host/core/load_gap.js';
-import { rolledBackDevice } from '../../host/disk/rollback_marks.js';
+import { findRollback } from '../../host/disk/rollback_marks.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { realClock } from '../../host/env/clock.js';
+import { rollbackRefusal } from '../../host/super/rollback_refusal.js';
+import type { Volume as Opened } from '../../host/super/volume.js';
 import { mkfs } from '../../host/tools/mkfs.js';
 import { dataSuperBlock } from '../../host/tools/prepare_empty_data_device.js';
+import type { RepairOptions } from '../../host/tools/repair.js';
+import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { seededRandom } from '../lib/treespace.js';
 import type { TestServer, Volume } from '../lib/server.js';
 import { copyVolume, makeVolume, partsOf, startServer } from '../lib/server.js';
 import { SimDevice } from '../lib/sim_device.js';
 import { SimClock, settle } from '../lib/simclock.js';
+import { repair } from '../repair/sync_log_scene.js';
 
 const SUPER_OFFSET = 65536;
 
 const superOf = async (v: Volume) => (await readOfflineSuper(v.meta)).sb;
-const olderOf = async (v: Volume) => rolledBackDevice(v.meta, v.data, await superOf(v));
+const olderOf = async (v: Volume) =>
+  (await findRollback(v.meta, v.data, await superOf(v)))?.older ?? null;
+const refusalOf = async (v: Volume) => rollbackRefusal(
+  { metaDevice: v.meta, dataDevice: v.data, metaSuper: await superOf(v) } as unknown as Opened);
 
 const start = (v: Volume) => startServer(v, { openData: () => Promise.resolve(v.data) });
 
@@ -58,7 +66,56 @@ for (const [role, kept] of [['metadata', 'data'], ['data', 'meta']] as const) {
 
       await use(v);
       t.equal((await superOf(v)).nextIno, after.nextIno);
+      t.equal(await olderOf(v), role, 'no server ends the refusal');
     }
+  });
+
+  const rolledBack = async (): Promise<Volume> => {
+    const now = await usedVolume();
+    const snapshot = copyVolume(now);
+    await use(now);
+    return { ...snapshot, [kept]: now[kept] };
+  };
+
+  void t.test(`no power cut of a server hides an older ${role} device`, async (t) => {
+    const old = await rolledBack();
+    const opts = { below: () => 0 };
+    const v = { ...old, meta: old.meta.copy(opts), data: old.data.copy(opts) };
+    const cuts: Volume[] = [];
+    v.meta.begun = () => {
+      for (const fate of ['kept', 'lost'] as const) {
+        cuts.push({ ...v, meta: v.meta.afterCut(opts, fate).device, data: v.data.copy(opts) });
+      }
+    };
+    await use(v);
+    t.strictSame([...new Set(await Promise.all(cuts.map(olderOf)))], [role]);
+  });
+
+  void t.test(`only its acceptance lets a repair end the refusal of old ${role}`, async (t) => {
+    const old = await rolledBack();
+    const { nextIno } = await superOf(old);
+    const output = new SimDevice('meta', old.meta.sizeBytes);
+    const slots = [{ nr: 0, addr: 1, port: 1 }];
+
+    for (const options of [{}, { slots }, { output }] as Partial<RepairOptions>[]) {
+      const v = copyVolume(old);
+      t.match((await repair(v, options)).notes, [/cannot be mounted yet.*--accept-rollback/]);
+      if (options.output !== undefined) v.meta = output;
+      t.match(await refusalOf(v), { errno: 'EUCLEAN', message: /--accept-rollback/ });
+
+      t.equal((await repair(v, { rollback: 'accept' })).status, 'repaired');
+      t.equal(await refusalOf(v), null);
+      t.ok((await superOf(v)).nextIno - nextIno >= LOAD_GAP, 'the archive distrusts the files');
+    }
+  });
+
+  void t.test(`a load replaces a volume with an older ${role} device`, async (t) => {
+    const path = `${t.testdir()}/dump`;
+    const v = await rolledBack();
+    await use(v);
+    await dumpTo(path, v.meta, {});
+    await loadFrom(path, v.meta, v.data, { force: true });
+    t.equal(await refusalOf(v), null);
   });
 }
 
@@ -77,10 +134,6 @@ void t.test('the marks of a running server follow its commits', async (t) => {
   t.equal(await olderOf({ ...v, meta: snapshot.meta }), 'metadata');
   t.equal(await olderOf({ ...v, meta: idle.meta }), null);
 
-  await clock.advance(50_000);
-  t.equal(await olderOf({ ...v, data: idle.data }), null, 'snapshots within a minute match');
-
-  await clock.advance(10_000);
   await s.server.kill();
   t.equal(await olderOf({ ...v, data: snapshot.data }), 'data');
 });
@@ -89,6 +142,18 @@ void t.test('a corrupt mark proves nothing', async (t) => {
   const v = await usedVolume();
   await v.data.write(50 * 4096, new Uint8Array(4096).fill(1));
   t.equal(await olderOf(v), null);
+});
+
+void t.test('a mount refuses marks that it cannot read, until a repair rewrites them', async (t) => {
+  const v = await usedVolume();
+  v.data.faults = ({ kind, offset }) => {
+    if (offset !== 50 * 4096) return 'do';
+    if (kind === 'write') v.data.faults = null;
+    return kind === 'write' ? 'do' : 'fail';
+  };
+  t.match(await refusalOf(v), { errno: 'EIO', message: /--accept-rollback/ });
+  await repair(v, { rollback: 'accept' });
+  t.equal(await refusalOf(v), null);
 });
 
 void t.test('a server reads the marks again after an error', async (t) => {

@@ -15,6 +15,7 @@ import { bytesText, shellWord } from '../../util/text.js';
 import { sizeOf } from './facts.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
+import { rolledBack } from './rollback_check.js';
 
 /** A metadata device smaller than this multiple of the reserve fills up quickly. */
 const RESERVE_SHARE = 1.5;
@@ -110,6 +111,7 @@ const devices: Check = {
   find: (f) => [
     ...everyDevice(f, responds),
     ...f.volumes.flatMap((v) => badSuper(f.system, v)),
+    ...f.volumes.flatMap(rolledBack),
     ...everyDevice(f, ({ path, majMin }) => brokenDisks(f.system, path, majMin)),
   ],
 };

@@ -40,6 +40,7 @@ import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './findin
 import { unmountedEntries } from './host_checks.js';
 import { probeLostVolume } from './lost_volumes.js';
 import { findReadableFiles } from './readable_files.js';
+import { probeRollback } from './rollback_check.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
 import {
@@ -177,6 +178,7 @@ async function probeVolume(system: SystemFiles, pair: readonly string[],
     probe.latestEvent = await latestEvent(metaSeen, sb);
     if (data?.state === 'read') {
       await readSupers(metaSeen, new ProbedDevice(data, sizeOf(system, data)));
+      probe.rollback = await probeRollback(meta, data, DEVICE_TIMEOUT_MS);
     }
   } catch (e) {
     probe.fault = asScoutfsError(e).message;

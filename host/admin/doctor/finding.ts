@@ -115,6 +115,8 @@ export interface VolumeFacts {
   fault: string | null;
   /** The path of a device that is smaller than the volume, if that is the fault. */
   shortDevice?: string;
+  /** Set if only one device was rolled back. */
+  rollback?: { cause: string; advice: string } | null;
   /** Mounts of this host that use it. */
   mounts: readonly MountFacts[];
   /** Other processes that have a device open for writing, e.g. `bash (process 12)`. */

@@ -28,6 +28,7 @@ import { headOf } from '../setup/volume.js';
 import { splitClaim } from './claim.js';
 import type { Contents, DeviceFacts, RepairFacts } from './decision.js';
 import type { Request } from './session.js';
+import { isSingleHost } from './slots.js';
 
 export interface Examined extends DeviceFacts {
   /** Null for an image that does not exist yet. */
@@ -100,7 +101,7 @@ export async function runRepair(s: Request, meta: Device, data: Device, isDataLo
   const progress = s.startProgress();
   try {
     return await repairVolume(meta, data, {
-      random, clock, acceptsData, isCrashed: true,
+      random, clock, acceptsData, isCrashed: true, rollback: 'defer',
       nextData: (offset) => nextData(meta.path, offset),
       nextFileData: fs.existsSync(data.path) ? (offset) => nextData(data.path, offset) : undefined,
       // The second size lets the volume shrink to a smaller device.
@@ -156,7 +157,19 @@ function trialOf(report: RepairReport, outcome: 'repairable' | 'absent'): Repair
   if (report.status === 'not-repaired') {
     return { facts: { outcome: 'hopeless', reason: report.reason ?? '' }, report: null };
   }
-  return { facts: { outcome: report.status === 'consistent' ? 'consistent' : outcome }, report };
+
+  // The sync log's stamp makes an old metadata device need a repair, although nothing is corrupt.
+  const isOnlyOld = outcome === 'repairable' && report.olderDevice === 'metadata' &&
+    report.damage.every(({ id }) => id === 'CHK_SYNC_LOG');
+  const isConsistent = report.status === 'consistent' || isOnlyOld;
+  return { facts: { outcome: isConsistent ? 'consistent' : outcome }, report };
+}
+
+/** A rolled-back volume mounts on no other host, so only a repair can remove their records. */
+export function isUnmountable({ hasMounts, slots }: Examined, report: RepairReport | null):
+boolean {
+  if (report?.olderDevice === undefined) return false;
+  return report.status !== 'consistent' || (hasMounts && !isSingleHost(slots));
 }
 
 /** At least one of the devices has a super block. */

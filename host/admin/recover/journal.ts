@@ -14,6 +14,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
+import type { DeviceRole } from '../../disk/rollback_marks.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
@@ -59,6 +60,8 @@ export interface Journal extends Devices {
   finalSlots: SlotConfig[];
   /** Whether samples of the file data have looked erased or foreign. */
   doubtsData: boolean;
+  /** The surviving device that was rolled back without the other one. */
+  olderDevice?: DeviceRole | undefined;
   /** Whether to turn the sync log on, which a load turns off. */
   needsSyncLog: boolean;
   /** Whether the plain inodes are written offline. A journal of release 0.6.0 lacks it. */

@@ -20,7 +20,7 @@ import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
 import { dumpStemOf } from '../setup/wanted_units.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
-import { SITUATIONS, overwrittenBy } from './decision.js';
+import { overwrittenBy, situationText } from './decision.js';
 import { advance, planFileSteps } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { removeJournal, saveJournal } from './journal.js';
@@ -97,6 +97,9 @@ export function expectedLosses(s: Request, found: Survey): string[] {
   if (keepsDumpedData(journal) && archive.exemptCount > 0) {
     lines.push(`Possibly the data of ${counted(archive.exemptCount, 'file')} whose rule makes no `
       + `copies. Those in the dump ${fate}.`);
+  }
+  if (journal.olderDevice !== undefined) {
+    lines.push(`Possibly the data of all files without a copy. They ${fate}.`);
   }
 
   const needsRules = ['both_lost', 'metadata_lost'].includes(situation) ||
@@ -178,7 +181,7 @@ function beginJournal(run: Run, found: Survey): void {
   }
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
-  report.add('note', `${SITUATIONS[journal.route.situation]}.`);
+  report.add('note', `${situationText(journal)}.`);
   if (found.choice !== null) report.add('note', `${found.choice}.`);
   for (const line of expectedLosses(s, { ...found, repair: null })) {
     report.add('note', `Expected loss: ${line}`);

@@ -106,6 +106,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
     acceptsData: args.flag('accept-data'), discardsSyncLog: args.flag('discard-sync-log'),
     replaysSyncLog: args.flag('replay-sync-log'),
+    rollback: args.flag('accept-rollback') ? 'accept' : undefined,
     nextFileData: (offset) => nextData(dataPath, offset),
     onWrite: () => {
       state.isWriting = true;
@@ -178,6 +179,8 @@ export const repairCommand: CommandSpec = {
       description: 'DATA-DEVICE is the right device, and its data after SIZE bytes is lost' },
     { long: 'accept-data', description: 'Continue although samples of file data look erased or ' +
       'foreign' },
+    { long: 'accept-rollback', description: 'Allow mounts after a rollback of only one device, ' +
+      'although files may show other files\' data' },
     { long: 'keep-super', description: 'Keep the state that the super block describes, although ' +
       'the devices show a newer or a former one' },
     { long: 'discard-sync-log', description: 'Discard the sync log records that cannot be ' +
@@ -187,6 +190,8 @@ export const repairCommand: CommandSpec = {
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
       description: 'Configure a quorum slot; replaces all slots, if they are lost or outdated' },
   ],
+  abbreviations: Object.fromEntries(['ac', 'acc', 'acce', 'accep', 'accept', 'accept-']
+    .map((prefix) => [prefix, 'accept-data'])),
   json: true,
   usageStatus: CANNOT_RUN_STATUS,
   failureStatus: CANNOT_RUN_STATUS,

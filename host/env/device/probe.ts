@@ -7,17 +7,17 @@
  *
  *   first line     mode of stat(2), size, major and minor of the device, blocks of 512 bytes in use
  *   second line    free bytes of an image's backing file system
- *   the rest       what was read from 64 KiB on: super block and quorum blocks
+ *   the rest       what was read from 56 KiB on: super block, quorum blocks, rollback marks
  */
 import { errnoError } from '../../observe/errors.js';
 import { runBounded } from '../os/run_with_timeout.js';
 import type { Device } from '../device.js';
 
-/** Small blocks before the super block. */
-const SKIPPED = 16;
+/** Small blocks before the metadata device's rollback mark. */
+const SKIPPED = 14;
 const BLOCK_BYTES = 4096;
-/** The super block and fifteen quorum blocks. */
-const BLOCKS = 16;
+/** Up to the data device's rollback mark. */
+const BLOCKS = 37;
 const SECTOR_BYTES = 512;
 const HEAD_BYTES = 256;
 const [TYPE_BITS, BLOCK_DEVICE, FILE, DIR] = [0o170000, 0o060000, 0o100000, 0o040000];
@@ -42,7 +42,7 @@ export interface DeviceProbe {
   /** The unallocated size of a sparse image, and the free space of its backing file system. */
   unallocatedBytes: number;
   belowFreeBytes: number;
-  /** From 64 KiB on; empty unless it was read. */
+  /** From 56 KiB on; empty unless it was read. */
   blocks: Uint8Array;
 }
 

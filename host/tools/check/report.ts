@@ -85,7 +85,7 @@ export const KINDS = {
   CHK_SYNC_LOG_LIVE: 'note: a sync log has fsynced changes, which the next mount replays',
   CHK_SYNC_LOG_TORN: 'note: the last record of a sync log is incomplete or corrupt, and is ignored',
   CHK_SYNC_LOG_STAMP: 'note: the data device has been used with newer metadata',
-  CHK_ROLLBACK: 'note: one device is older than the other, so files can have wrong contents',
+  CHK_ROLLBACK: 'note: one device is older than the other, so the volume does not mount',
   CHK_BLOOM: 'a bloom block miscounts its bits or lacks bits of stored items',
   CHK_MERGE_STATUS: 'the log merge status contradicts the other log merge items',
   CHK_MERGE_RANGE: 'log merge ranges are inverted, overlap or have the wrong key',

@@ -25,6 +25,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
 import { blockCrc, checkBlock, deviceBlocks, writeBlock } from '../../disk/block.js';
 import { cloneConfigVersion } from '../../disk/clone_id.js';
+import { clearRollback } from '../../disk/rollback_marks.js';
 import { hasLoggedFsyncs } from '../../super/sync_log_probe.js';
 import { viewOf } from '../../util/bytes.js';
 import { bytesText } from '../../util/text.js';
@@ -240,6 +241,8 @@ Promise<LoadedVolume> {
   }
   await writeBlock(meta, 'small', SUPER_BLKNO, superBlock);
   await meta.flush();
+  // The marks describe the metadata that the dump has replaced.
+  await clearRollback(meta, data, sb);
   const isMapped = dump.head.mappedDataBlocks > 0 && opts.offline !== true;
   return {
     sb, isAnew, hasData: isMapped && isItsData, lacksData: isMapped && !isItsData, dropsFsyncs,

@@ -44,6 +44,8 @@ export interface SyncLogOptions {
   isRolledBack: boolean;
   /** Continue from this metadata even if the data device was used with newer metadata. */
   acceptsOutdated: boolean;
+  /** Give up the records whose file data could overwrite newer data. */
+  discardsOutdated: boolean;
   hasOutput: boolean;
   mayDiscard: boolean;
   /** Write the logged file data even if the data device may have newer data. */
@@ -97,6 +99,8 @@ export class SyncLogs {
   /** What is known of the discarded records; null if there are none. */
   discarded: Map<Id, Version> | null = null;
   replayedRecords = 0;
+  /** The data device has been used with newer metadata. */
+  isOutdated = false;
   private lateInos = new Set<number>();
   /** Why the data device may be newer than the logs. */
   private mismatch: string | null = null;
@@ -134,10 +138,12 @@ export class SyncLogs {
       `the metadata is outdated: ${data.device.path} has since been used with newer metadata`;
     if (!acceptsOutdated && !isRepeated) {
       throw refusal('WRONG_DEVICE', `${this.trees.meta.path}: ${message}; use the current `
-        + 'metadata device, or add --keep-super if the older state was restored on purpose');
+        + 'metadata device, run scoutfs recover, or add --accept-rollback if the older state was '
+        + 'restored on purpose');
     }
     if (!this.o.isDryRun) await data.refuseMounted();
     this.damage.push({ id: 'CHK_SYNC_LOG', message });
+    this.isOutdated = !isRepeated;
     if (!isRepeated) this.discarded ??= new Map<Id, Version>();
     this.notes.push('Files that were changed, released or deleted after this metadata was copied '
       + 'can have newer data, or that of other files. The repair cannot list them.');
@@ -243,7 +249,7 @@ export class SyncLogs {
   }
 
   private discard(message: string, isMismatch = false): Map<Id, Version> {
-    if (!this.o.mayDiscard) {
+    if (!this.o.mayDiscard && !(isMismatch && this.o.discardsOutdated)) {
       const alternative = !isMismatch ? ''
         : '; if both devices were copied at the same moment, use --replay-sync-log';
       throw refusal('SYNC_LOG_LOSS', `${this.trees.meta.path}: ${message}; to continue without the `
