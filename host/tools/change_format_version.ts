@@ -13,7 +13,7 @@ import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
-import { checkNotInUse } from './in_use.js';
+import { checkNotInUse } from '../disk/in_use.js';
 import { checkRoles, readOfflineSuper, rewriteSuper } from '../disk/super.js';
 import type { RawSuper } from '../disk/super.js';
 import {

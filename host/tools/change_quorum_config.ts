@@ -21,7 +21,7 @@ import type { Device } from '../env/device.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
-import { checkUnmounted } from './in_use.js';
+import { checkUnmounted } from '../disk/in_use.js';
 import { cloneConfigVersion } from '../disk/clone_id.js';
 import { addrText, checkSlots, configuredSlots, slotArray } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';

@@ -21,7 +21,7 @@ import { isMarkedRid } from '../net/rid_mark.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { Exclusion } from './exclusion.js';
 import type { ExclusionEnv } from './exclusion.js';
-import { checkNotInUse, recordedMembers } from './in_use.js';
+import { checkNotInUse, recordedMembers } from '../disk/in_use.js';
 
 const REPLY_WAIT_MS = 3 * PROBE_POLL_MS;
 /** Longer than the commit interval and the default heartbeat timeout, both 10 s. */

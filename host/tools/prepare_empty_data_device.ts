@@ -15,7 +15,7 @@ import { ScoutfsError } from '../observe/errors.js';
 import { deviceBlocks, newBlock, sealBlock, writeBlock } from '../disk/block.js';
 import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, hasStaleLock } from './exclusion.js';
-import { checkNotInUse } from './in_use.js';
+import { checkNotInUse } from '../disk/in_use.js';
 import { countText } from '../disk/sizes.js';
 import { OFFLINE_SEQ, checkIsMeta, readOfflineSuper } from '../disk/super.js';
 

@@ -7,7 +7,7 @@ import t from 'tap';
 import { readBlock, sealBlock, writeBlock } from '../../host/disk/block.js';
 import { changeFormatVersion } from '../../host/tools/change_format_version.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
-import { checkNotInUse } from '../../host/tools/in_use.js';
+import { checkNotInUse } from '../../host/disk/in_use.js';
 import { mkfs } from '../../host/tools/mkfs.js';
 import { checkEmptyDataDevice, prepareEmptyDataDevice } from
   '../../host/tools/prepare_empty_data_device.js';

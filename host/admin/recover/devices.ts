@@ -15,7 +15,7 @@ import { hasSuperMagic, isMetaSuper } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { checkNotInUse } from '../../tools/in_use.js';
+import { checkNotInUse } from '../../disk/in_use.js';
 import { probeDevice } from '../../tools/probe.js';
 import type { RepairOptions, RepairReport } from '../../tools/repair.js';
 import { repairVolume } from '../../tools/repair.js';

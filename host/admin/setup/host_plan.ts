@@ -20,7 +20,7 @@ import { readSafe } from '../../env/os/proc.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { checkNotInUse } from '../../tools/in_use.js';
+import { checkNotInUse } from '../../disk/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';

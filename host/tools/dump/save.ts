@@ -27,7 +27,7 @@ import type { CheckReport, Finding } from '../check.js';
 import { MemoryBudget } from '../check/memory.js';
 import { BlockSet } from '../check/table.js';
 import { usedBlocksOf } from '../check/walk.js';
-import { checkUnmounted } from '../in_use.js';
+import { checkUnmounted } from '../../disk/in_use.js';
 import { randomFsid, randomUuid } from '../mkfs.js';
 import { dataSuperBlock } from '../prepare_empty_data_device.js';
 import { configuredSlots, slotArray } from '../../disk/quorum_slots.js';

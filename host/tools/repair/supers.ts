@@ -13,7 +13,7 @@ import { viewOf } from '../../util/bytes.js';
 import { Reporter } from '../check/report.js';
 import type { Finding } from '../check/report.js';
 import { checkQuorumBlock } from '../check/super.js';
-import { checkUnmounted } from '../in_use.js';
+import { checkUnmounted } from '../../disk/in_use.js';
 import { probeDevice } from '../probe.js';
 import { checkSlots, configuredSlots, slotArray } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';

@@ -1,6 +1,6 @@
 /**
- * The offline tools' check for a mounted volume. It detects a recorded client, or a quorum member
- * with a begin event and no later end event. This guards against mistakes; it is not a lock.
+ * Checks whether a volume is mounted. It detects a recorded client, or a quorum member with a
+ * begin event and no later end event. This guards against mistakes; it is not a lock.
  *
  * A member that crashed never writes its end event. It is known to be gone if a server in another
  * slot started in a term no earlier than any of the member's, and has since stopped without leaving
@@ -17,7 +17,7 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
-import { readBlock } from '../disk/block.js';
+import { readBlock } from './block.js';
 import { viewOf } from '../util/bytes.js';
 import { hex16 } from '../util/text.js';
 
