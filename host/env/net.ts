@@ -46,7 +46,7 @@ export interface TcpSocket {
   destroy(): void;
   /**
    * Continues a started socket with TLS. Nothing may be written until `established` is called. A
-   * failed handshake closes the socket with the error code TLS. Only `cluster_key` needs this.
+   * failed handshake closes the socket with the error code TLS. Only a cluster key needs this.
    */
   startTls?(role: TlsRole, established: () => void): void;
 }

@@ -34,8 +34,7 @@ export function startWait(pendingText: string, membersText: string): string | nu
   if (wait === undefined) return null;
   const mismatches = waits.filter((w) => w.kind === 'member' && namesKeyMismatch(w.text));
   if (wait.kind === 'member' && mismatches.length > 0) {
-    return `waiting for a quorum: ${mismatches.map((w) => w.text).join('; ')}; mount all members ` +
-      'with the same cluster_key';
+    return `waiting for a quorum: ${mismatches.map((w) => w.text).join('; ')}`;
   }
   const members = memberStates(membersText);
   const missing = members.filter((m) => m.state === 'absent' || hasFailed(m));

@@ -1,10 +1,11 @@
 /**
- * Replaces the whole quorum configuration of a volume that is not mounted. Only
- * the metadata device's super block changes; quorum blocks keep old events.
+ * Replaces the whole quorum configuration of a volume that is not mounted. It is in
+ * the metadata device's super block; quorum blocks keep old events.
  *
  * A copy (snapshot, clone) of a mounted volume lists the original's mounts and has the original's
  * addresses. With new addresses it becomes a separate cluster. `isCopy` ignores those mounts, and
- * requires that no address is reused, so that the two clusters cannot reach each other.
+ * requires that no address is reused, so that the two clusters cannot reach each other. The copy
+ * also gets its own stored cluster key.
  *
  * If hosts have crashed and return with other addresses, or never return, the volume appears
  * mounted indefinitely. With `isCrashed` the administrator overrides the in-use check. The next
@@ -25,6 +26,7 @@ import { checkUnmounted } from '../disk/in_use.js';
 import { cloneConfigVersion } from '../disk/clone_id.js';
 import { addrText, checkSlots, configuredSlots, slotArray } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
+import { writeStoredKey } from '../disk/stored_key.js';
 import { checkIsMeta, readOfflineSuper, rewriteSuper } from '../disk/super.js';
 
 /** Offset of the quorum configuration in a super block. */
@@ -57,6 +59,11 @@ export async function changeQuorumConfig(meta: Device, slots: readonly SlotConfi
   const version = isCopy ? cloneConfigVersion(sb, env.random) : sb.qconf.version + 1;
   const qconf = { version, slots: slotArray(slots) };
   QuorumConfig.write(viewOf(block), QCONF_OFFSET, qconf);
+  if (isCopy) {
+    // The key comes first, because a command that has changed the addresses cannot be repeated.
+    await writeStoredKey(exclusion.guard(meta), sb.hdr.fsid, env.random);
+    await meta.flush();
+  }
   await rewriteSuper(exclusion.guard(meta), block);
   // Without the data device there is no lock, and a member that has just started has the old slots.
   exclusion.verify();

@@ -1,6 +1,6 @@
 /**
  * Detects a live mount on another host before a command overwrites its devices. A crashed mount
- * leaves the same records as a live one (in_use.ts), so only activity counts:
+ * leaves the same records as a live one (disk/in_use.ts), so only activity counts:
  *
  *   a reply to a probe                 our mounts, on either device (disk/probe_block.ts)
  *   a changed super or quorum block    any commit or election; upstream commits even when idle

@@ -39,6 +39,7 @@ import { probeDevice } from './probe.js';
 import { checkSlots, slotArray } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { sizeText } from '../disk/sizes.js';
+import { writeStoredKey } from '../disk/stored_key.js';
 import { hasSuperMagic, writeSuper } from '../disk/super.js';
 
 /** Devices smaller than this are refused unless allowed. */
@@ -348,6 +349,7 @@ Promise<SuperBlock> {
   const plan = makePlan(meta, data, opts, env);
   await retireVolume(meta, data, env.checkUnused);
   await writeMetaBlocks(meta, plan);
+  await writeStoredKey(meta, plan.fsid, env.random);
   const sb = planSuper(plan);
   const empty = { ...sb, flags: FLAG_IS_META_BDEV };
   const metaSuper = await env.fill?.(empty) ?? empty;

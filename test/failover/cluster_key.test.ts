@@ -96,7 +96,7 @@ t.test('without a key: plaintext, and a node with a key cannot join', { skip }, 
 
   await cluster.must('keygen', join(dir, 'key'));
   await mountFails(t, client, `cluster_key=${join(dir, 'key')}`,
-    /cluster key mismatch: .*no cluster_key option/);
+    /cluster key mismatch: .*mount with cluster_key=none/);
   await logged(t, [leader], /refused from .*: cluster key mismatch: the peer uses a cluster key/);
   // A remount does not wait long for the daemon, and then omits the warning.
   await until(async () => (await leader.scoutfs('mount', '-o', `remount,cluster_key=${dir}/key`,
@@ -153,7 +153,7 @@ t.test('with a key', { skip }, async (t) => {
   await mountFails(t, third, `cluster_key=${keyOf(third)}`, /mode 0644/);
   fs.chmodSync(keyOf(third), 0o600);
   const keylessFrom = capture.packets().length;
-  await mountFails(t, third, '', /mismatch: .* no cluster_key option/);
+  await mountFails(t, third, 'cluster_key=none', /mismatch: .* this mount has none/);
   await logged(t, [leader], /refused from .*: cluster key mismatch: .* the peer offered none/);
   await logged(t, members, /warn .*cluster key mismatch: the peer has key/,
     () => mountFails(t, third, `cluster_key=${wrong}`, /mismatch: the peer has key \w+, /));

@@ -172,7 +172,8 @@ async function upgrade(t: Test, membersRemount: boolean): Promise<void> {
   const { dir, remove } = tempDir('scoutfs-upgrade-run');
   const hosts = Array.from({ length: MEMBERS + 1 }, (_, nr): Host =>
     ({ prefix: [], addr: `127.0.0.${nr + 1}`, runDir: join(dir, String(nr)), program }));
-  const cluster = await ClusterMounts.start('upgrade', { members: MEMBERS, clients: 1, hosts });
+  const cluster = await ClusterMounts.start('upgrade',
+    { members: MEMBERS, clients: 1, hosts, usesStoredKey: true });
   const { nodes } = cluster;
   const client = cluster.node(MEMBERS);
   const leader = await cluster.newLeader();

@@ -22,7 +22,7 @@ import { sendSignal } from '../../host/env/os/signal.js';
 import { Background } from './background.js';
 import type { Result } from './mounted.js';
 import { commit, freePort, isRunning, umountArgs } from './mounted.js';
-import { programPath, tempDir } from './shared.js';
+import { programPath, releasesDir, tempDir } from './shared.js';
 import { assertSyncLog, wantsSyncLog } from './sync_log_mode.js';
 import { until } from './until.js';
 
@@ -58,6 +58,8 @@ export interface ClusterShape {
   options?: string;
   /** The nodes with odd numbers get `kernel_cache=1`, so that one run covers both settings. */
   mixesKernelCache?: boolean;
+  /** Omits `cluster_key=none`, which saves the CPU time of TLS in all other tests. */
+  usesStoredKey?: boolean;
   metaBytes?: number;
   dataBytes?: number;
   /** One per node; default: this machine. */
@@ -123,7 +125,10 @@ export class ClusterNode {
     const slot = this.slot === null ? [] : [`quorum_slot_nr=${this.slot}`];
     const extra = process.env['SCOUTFS_TEST_MOUNT_OPTIONS'] ?? '';
     const cache = shape.mixesKernelCache === true && this.nr % 2 === 1 ? 'kernel_cache=1' : '';
-    const all = [`metadev_path=${meta}`, ...slot, cache, extra, common, options]
+    // Earlier releases take `none` for a path, and have no key by default.
+    const isRelease = this.host.program?.startsWith(releasesDir) === true;
+    const key = shape.usesStoredKey === true || isRelease ? '' : 'cluster_key=none';
+    const all = [`metadev_path=${meta}`, ...slot, key, cache, extra, common, options]
       .filter((o) => o !== '');
     return ['mount', '--log', this.log, '-o', all.join(','), data, this.mnt];
   }

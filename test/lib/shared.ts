@@ -14,6 +14,8 @@ const RMDIR_RETRIES = 3;
 
 /** The checkout: the compiled helper lives in dist/test/lib. */
 export const repoDir = join(dirname(fileURLToPath(import.meta.url)), '..', '..', '..');
+/** The builds of earlier releases (release/build.ts). */
+export const releasesDir = join(repoDir, 'dist', 'releases');
 
 /** A program of the package, as it is installed. */
 export function programPath(name: string): string {

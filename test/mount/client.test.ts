@@ -128,7 +128,7 @@ t.test('a leader that stops before it offers its key is not a key mismatch', asy
 
   await w.serve(w.term);
   await w.clock.advance(60_000);
-  t.match(w.mismatches[0], /cluster key mismatch: .* no cluster_key option/, 'one without a key is');
+  t.match(w.mismatches[0], /cluster key mismatch: .* cluster_key=none/, 'one without a key is');
   t.match(w.logged.join('\n'), /warn .*cluster key mismatch/);
   await w.client.force();
 });

@@ -41,6 +41,7 @@ async function upgrade(t: Test): Promise<string> {
   await node.must('restart', node.mnt);
   t.notOk(runsRelease(node, OLDEST_RELEASE), 'the daemon is upgraded');
   t.strictSame([node.pid, node.rid], [pid, rid]);
+  t.equal(node.show('cluster_key'), '', 'it ignores the stored key, as its peers would');
   for (const option of OPTIONS) t.match(node.show('options'), option);
   t.equal(await endHolder(), '');
   t.equal(await endNfsWriter(), '');

@@ -26,8 +26,8 @@ t.test('--force erases old signatures, also when it is resumed', { skip: skipDev
     blkid -p /scratch/meta
     (ulimit -f 1024; setup 1 -f $USUAL); says 'step 3: .*run setup again'
     setup 3 -f $USUAL
-    # The rollback mark follows.
-    cmp -n 57344 /scratch/meta /dev/zero
+    # The cluster key follows.
+    cmp -n 53248 /scratch/meta /dev/zero
     cmp -n 512 -i 1G:0 /scratch/data /dev/zero`);
 });
 

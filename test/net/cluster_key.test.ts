@@ -19,6 +19,7 @@ import { HANDSHAKES_MAX, requireKey } from '../../host/net/key/keyed_net.js';
 import { scoutfs } from '../lib/cli.js';
 import { until } from '../lib/until.js';
 
+const REMEDY = 'give all mounts the same cluster_key option';
 const FSID = 0x1234n;
 const LOOPBACK = 0x7f000001;
 const OPTS = { timeoutMs: 30_000, silenceTimeoutMs: 60_000 };
@@ -146,8 +147,8 @@ t.test('a key mismatch is reported on both sides, and nothing is accepted', asyn
     return [client.closed, server.refusals.pop()];
   };
   t.strictSame(await refusedAs(ring(NEW)), [
-    `cluster key mismatch: the peer has key ${OLD.id}, this mount has ${NEW.id}`,
-    `cluster key mismatch: the peer has key ${NEW.id}, this mount has ${OLD.id}`]);
+    `cluster key mismatch: the peer has key ${OLD.id}, this mount has ${NEW.id}; ${REMEDY}`,
+    `cluster key mismatch: the peer has key ${NEW.id}, this mount has ${OLD.id}; ${REMEDY}`]);
   const otherVolume = /^cluster key mismatch: TLS failed .* another volume/;
   t.match(await refusedAs(ringOfOtherVolume()), [otherVolume, otherVolume]);
   t.strictSame(server.accepted, []);
@@ -302,8 +303,8 @@ t.test('datagrams need a common key and the same volume', async (t) => {
   }
   t.strictSame(wire.delivered, ['1 from 0', '0 from 1', '2 from 1', '1 from 2']);
   t.strictSame(new Set(wire.refusals), new Set([
-    `2 cluster key mismatch: the peer has key ${OLD.id}, this mount has ${NEW.id}`,
-    `0 cluster key mismatch: the peer has key ${NEW.id}, this mount has ${OLD.id}`]));
+    `2 cluster key mismatch: the peer has key ${OLD.id}, this mount has ${NEW.id}; ${REMEDY}`,
+    `0 cluster key mismatch: the peer has key ${NEW.id}, this mount has ${OLD.id}; ${REMEDY}`]));
   const volumes = wireOf(ring(OLD), ringOfOtherVolume());
   volumes.send(0, 1, 'vote');
   t.strictSame(volumes.delivered, []);

@@ -10,7 +10,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { build } from 'esbuild';
-import { repoDir } from '../lib/shared.js';
+import { releasesDir, repoDir } from '../lib/shared.js';
 
 /** The last commit of release 0.7.0, the oldest release that a rolling upgrade starts from. */
 export const OLDEST_RELEASE = '767b9f73';
@@ -23,7 +23,7 @@ export function skipWithoutCommit(commit: string): false | string {
 
 /** @returns the path of the release's `scoutfs` program */
 export async function buildRelease(commit: string): Promise<string> {
-  const dir = join(repoDir, 'dist', 'releases', commit);
+  const dir = join(releasesDir, commit);
   if (!fs.existsSync(dir)) {
     // Renamed when complete, so that an interrupted build is never used.
     const work = `${dir}.${process.pid}`;

@@ -21,7 +21,7 @@ const OTHER_SOURCES = ['disk/data_buffer.ts', 'disk/held_blocks.ts', 'env/device
   'env/os/busy_poll.ts'];
 /** Carried fields that a simulated mount lacks, and that no `save` method of their class names. */
 const SAVED_INDIRECTLY = ['Channel.waiting', 'MountMetrics.agentFile', 'Mount.fuse', 'Mount.client',
-  'Mount.session', 'Mount.vol'];
+  'Mount.session', 'Mount.usesStoredKey', 'Mount.vol'];
 const TABLE = new Map(FIELD_TABLE.trim().split(/\n+(?=\w)/).map((entry) => {
   const [name = '', ...fields] = entry.split(/:?\s+/);
   return [name, fields];

@@ -10,6 +10,7 @@ import type { MkfsEnv, MkfsOptions } from '../../host/tools/mkfs.js';
 import { readSupers } from '../../host/disk/super.js';
 import { AllocListBlock, AvlNode, BtreeBlock, BtreeItem } from '../../host/core/format.js';
 import { realEnv } from '../../host/env/env.js';
+import { STORED_KEY_BLKNO } from '../../host/disk/stored_key.js';
 import type { Device } from '../../host/env/device.js';
 import { viewOf } from '../lib/damage.js';
 import { hexBytes } from '../lib/hex.js';
@@ -56,8 +57,9 @@ t.test('vectors: volumes', async (t) => {
     for (const b of v.blocks) await checkBytes(t, b.device === 'meta' ? meta : data, b);
     const places = (which: string): string[] => v.blocks
       .filter((b) => b.device === which).map((b) => `${b.byte_offset}+${b.size}`).sort();
-    t.strictSame(m.log.filter((l) => l !== 'flush').sort(), places('meta'),
-      `${v.name}: no more blocks`);
+    t.strictSame(m.log.filter((l) => l !== 'flush').sort(),
+      [...places('meta'), `${STORED_KEY_BLKNO * 4096}+4096`].sort(),
+      `${v.name}: no more blocks than the stored key`);
     t.strictSame(d.log, [...places('data'), 'flush'], `${v.name}: no more data blocks`);
     t.strictSame(m.log.slice(-2), ['65536+4096', 'flush'], `${v.name}: the super block is last`);
     t.equal(remarks.map((r) => `${r.replace(/^err: /, '')}\n`).join(''), v.stderr);

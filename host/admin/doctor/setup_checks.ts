@@ -5,7 +5,8 @@
  *   - a volume that `setup` has not configured gets no finding
  *   - a job that has never run is as old as the setup, so a new host is healthy
  */
-import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
+import { keyFileOf } from '../../mount/options.js';
 import { reportIn } from '../../observe/archive/agent_report.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Job } from '../health_records.js';
@@ -21,7 +22,6 @@ import { cancelledSetupUnits } from './setup_probe.js';
 
 export const NO_NOTIFY_ID = 'no_notify';
 
-const KEY_OPTION = 'cluster_key=';
 const SETUP = 'scoutfs setup MOUNT';
 const DUMP_ADVICE = `see 'journalctl -t scoutfs-dump', then run ${SETUP}`;
 /** A release without health records does not enable these units. */
@@ -99,8 +99,8 @@ function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts
     found.push(note('unmonitored', dir, 'its dumps and scrubs are not monitored', SETUP));
   }
 
-  const key = options.find((option) => option.startsWith(KEY_OPTION))?.slice(KEY_OPTION.length);
-  if (key !== undefined && f.isRoot && !f.system.exists(key)) {
+  const key = keyFileOf(optionOf({ options }, 'cluster_key'));
+  if (key !== null && f.isRoot && !f.system.exists(key)) {
     found.push(problem('no_cluster_key', dir,
       'its cluster_key file is missing, so the next mount will fail',
       `copy it from another host of the cluster; on a single host, run ${SETUP}`));

@@ -19,6 +19,7 @@ import { isLocalAddr } from '../../env/host_addr.js';
 import { readSafe } from '../../env/os/proc.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
+import { keyFileOf } from '../../mount/options.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { checkNotInUse } from '../../disk/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
@@ -81,9 +82,9 @@ function requireSystemd({ hasSystemd }: Setup): void {
 }
 
 function clusterKeyOf({ s, v, entry }: Host): string {
-  return optionOf({ options: optionsOf(s, v, entry) }, 'cluster_key') ??
-    refuse(`${s.dir} has no cluster key, which setup requires in a cluster: unmount it everywhere, `
-      + `and add cluster_key=${keyPathOf(s)} to its line in ${FSTAB}`);
+  return keyFileOf(optionOf({ options: optionsOf(s, v, entry) }, 'cluster_key')) ??
+    refuse(`${s.dir} has no cluster key file, which setup requires in a cluster: unmount it `
+      + `everywhere, and set cluster_key=${keyPathOf(s)} in its line in ${FSTAB}`);
 }
 
 function mountSteps({ s, v }: Host, isDone: boolean, after: readonly Step[]):

@@ -105,7 +105,7 @@ readonly string[] {
   // A host that joins gets the capacity of its cluster, which may have none.
   const portable = kitOptions(s) ??
     SETUP_OPTIONS.filter((o) => !s.args.flag('join') || nameOf(o) !== 'capacity');
-  // Without a key, every local user could connect to the server's port.
+  // Unlike the stored key, a key file can be rotated while the volume is mounted.
   const defaults = [`cluster_key=${keyPathOf(s)}`, ...portable,
     '_netdev', 'nofail', 'x-systemd.mount-timeout=10min']
     .filter((o) => !given.map(nameOf).includes(nameOf(o)));

@@ -21,6 +21,7 @@ import { syncPath } from '../../env/os/whole_file.js';
 import { programUrl } from '../../env/paths.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
+import { keyFileOf } from '../../mount/options.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { CONFIG_DIR as TAPE_CONFIG_DIR } from '../../tape/config.js';
@@ -113,7 +114,7 @@ async function policiesOf(dir: string, entry: FstabEntry | undefined): Promise<s
   if (texts.some((text) => text !== '')) return texts;
 
   // A volume that has moved to another mount point still has its files beside its cluster key.
-  const key = optionOf(entry, 'cluster_key');
+  const key = keyFileOf(optionOf(entry, 'cluster_key'));
   const path = key === null ? null : policyPathOf({ configDir: dirname(key) });
   return path === null ? [] : [path, readSafe(path)];
 }

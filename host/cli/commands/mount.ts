@@ -57,7 +57,7 @@ export const mountCommand: CommandSpec = {
   options: [
     { short: 'o', long: 'options', value: 'OPTIONS',
       description: 'Comma-separated mount options; metadev_path=PATH is required, ' +
-        'cluster_key=FILE authenticates and encrypts cluster traffic, ' +
+        'cluster_key=FILE or none replaces the stored key for cluster traffic, ' +
         'peer_networks=ADDRESS/BITS[+...] rejects peers from other networks' },
     { short: 'f', long: 'fake', description: 'Check the options, do not mount' },
     { short: 's', long: 'sloppy', description: 'Ignore unknown options' },

@@ -19,7 +19,7 @@ import { isLeaving, isUnrestrictedMount, listMounts, mountAt, stagingDirOf }
   from '../../env/os/rundir.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import {
-  joinElement, mountFlags, parseOptions, splitElement, splitOptions,
+  joinElement, keyFileOf, mountFlags, parseOptions, splitElement, splitOptions,
 } from '../../mount/options.js';
 import type { MountOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -86,7 +86,8 @@ export function checkHost(): void {
 export function absoluteOptions(options: string, devicePath = absolute): string {
   return splitOptions(options).map((o) => {
     const { name, value } = splitElement(o);
-    if (name === 'cluster_key' && value !== null) return joinElement(name, resolve(value));
+    const keyFile = name === 'cluster_key' ? keyFileOf(value) : null;
+    if (keyFile !== null) return joinElement(name, resolve(keyFile));
     return name === 'metadev_path' && value !== null ? joinElement(name, devicePath(value)) : o;
   }).join(',');
 }

@@ -99,9 +99,13 @@ export function namesKeyMismatch(text: string): boolean {
   return text.includes(MISMATCH_TEXT);
 }
 
+const SAME_OPTION = 'give all mounts the same cluster_key option';
+const KEYLESS_PEERS = "to admit upstream's module or an older release, mount with " +
+  'cluster_key=none on every host that runs this release';
+
 /** Why a node without a key refuses keyed traffic. */
 export const PEER_HAS_KEY =
-  `${MISMATCH_TEXT}: the peer uses a cluster key, and this mount has no cluster_key option`;
+  `${MISMATCH_TEXT}: the peer uses a cluster key, and this mount has none; ${SAME_OPTION}`;
 
 export function keyMismatch(why: string): ScoutfsError {
   return new ScoutfsError(KEY_MISMATCH, 'EACCES', { message: `${MISMATCH_TEXT}: ${why}` });
@@ -109,10 +113,17 @@ export function keyMismatch(why: string): ScoutfsError {
 
 /** For a server that keeps closing connections with KEY_NOT_OFFERED. */
 export function serverLacksKey(): ScoutfsError {
-  return keyMismatch('the peer closed the connection without offering a key: it has no ' +
-    'cluster_key option, or its peer_networks exclude this host');
+  return keyMismatch('the peer closed the connection without offering a key: it has none, or its ' +
+    'peer_networks exclude this host; to join a cluster without a key, mount with ' +
+    'cluster_key=none');
+}
+
+/** Why a node with a key refuses plain traffic. */
+export function peerLacksKey(): ScoutfsError {
+  return keyMismatch(`this mount uses a cluster key, and the peer offered none; ${KEYLESS_PEERS}`);
 }
 
 export function noCommonKey(theirs: readonly string[], ours: readonly string[]): ScoutfsError {
-  return keyMismatch(`the peer has key ${theirs.join(', ')}, this mount has ${ours.join(', ')}`);
+  return keyMismatch(`the peer has key ${theirs.join(', ')}, this mount has ${
+    ours.join(', ')}; ${SAME_OPTION}`);
 }

@@ -1,23 +1,22 @@
 /**
  * The keys that one thread of a mount uses now, as secrets of its volume.
  *
- * The ring of the mount's main thread follows the key file, so that keys can be rotated without a
- * remount. The quorum member's thread is sent each change, so it uses the keys that the control
- * file shows. A ring is never empty: while the file is missing or invalid, as it may be during a
- * copy, the previous keys stay in use.
+ * The ring of the mount's main thread follows the key file or the stored key, so that keys can
+ * change without a remount. The quorum member's thread is sent each change, so it uses the keys
+ * that the control file shows. A ring is never empty: while its source is missing or invalid, as a
+ * file may be during a copy, the previous keys stay in use.
  */
 import type { Clock, TimerHandle } from '../../env/clock.js';
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
-import type { VolumeKey } from './cluster_key.js';
-import { readKeys } from './cluster_key.js';
+import type { ClusterKey, VolumeKey } from './cluster_key.js';
 
 const KEY_POLL_MS = 2000;
 
 export class KeyRing {
   /** The newest last. */
   keys: readonly VolumeKey[] = [];
-  /** Why the key file could not be reread; null if it is in use. */
+  /** Why the keys could not be reread; null if they are current. */
   fileError: string | null = null;
   private readonly listeners = new Set<() => void>();
   private timer: TimerHandle | null = null;
@@ -27,12 +26,13 @@ export class KeyRing {
   }
 
   /**
-   * Reads a key file and follows it until `stop`. Changes are logged to `log`.
-   * @throws a one-line error if the file cannot be used
+   * Reads the keys of `source` and follows them until `stop`. Changes are logged to `log`.
+   * @throws a one-line error if they cannot be read
    */
-  static async follow(clock: Clock, path: string, fsid: bigint, log: Log): Promise<KeyRing> {
+  static async follow(clock: Clock, source: () => Promise<ClusterKey[]>, fsid: bigint, log: Log):
+  Promise<KeyRing> {
     const read = async (): Promise<VolumeKey[]> =>
-      (await readKeys(path)).map((key) => key.forVolume(fsid));
+      (await source()).map((key) => key.forVolume(fsid));
     const ring = new KeyRing(await read());
     const poll = (): void => {
       ring.timer = clock.after(KEY_POLL_MS, () => {
@@ -82,6 +82,8 @@ export class KeyRing {
       log.info(`cluster key: now using ${keys.map((key) => key.id).join(', ')}`);
       this.replace(keys);
     } catch (e) {
+      // The mount has ended, and may have closed its device.
+      if (this.timer === null) return;
       const { message } = asScoutfsError(e);
       if (message !== this.fileError) log.warn(`cluster key: ${message}; keeping the loaded keys`);
       this.fileError = message;

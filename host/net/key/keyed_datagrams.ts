@@ -25,7 +25,7 @@ import type { Random } from '../../env/random.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { VolumeKey } from './cluster_key.js';
 import {
-  KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, isKeyed, keyMismatch, noCommonKey,
+  KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, isKeyed, keyMismatch, noCommonKey, peerLacksKey,
 } from './cluster_key.js';
 import type { KeyRing } from './key_ring.js';
 
@@ -151,9 +151,7 @@ export class KeyedDatagrams implements UdpSocket {
   /** The message of an authentic datagram, or why it is refused: an error for a key mismatch. */
   private open(datagram: Buffer, from: Endpoint): Buffer | ScoutfsError | string {
     const { ring } = this.d;
-    if (!isKeyed(datagram)) {
-      return keyMismatch('this mount uses a cluster key, and the datagram has none');
-    }
+    if (!isKeyed(datagram)) return peerLacksKey();
     const records = recordsOf(datagram);
     if (records.length === 0) return `an invalid datagram of ${datagram.length} bytes`;
     const ids = records.map((record) => record.toString('hex', 0, KEY_ID_BYTES));

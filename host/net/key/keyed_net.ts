@@ -1,5 +1,5 @@
 /**
- * A `Net` whose connections and datagrams require a cluster key (`cluster_key=FILE`).
+ * A `Net` whose connections and datagrams require a cluster key.
  *
  * The layers above see only authenticated peers. Unauthenticated connections are limited in time
  * and number. At the limit, the address with the most connections loses its oldest, so that one

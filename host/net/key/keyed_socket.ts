@@ -27,6 +27,7 @@ import type { Side } from '../messages.js';
 import type { VolumeKey } from './cluster_key.js';
 import {
   KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, KEY_NOT_OFFERED, isKeyed, keyMismatch, noCommonKey,
+  peerLacksKey,
 } from './cluster_key.js';
 import type { KeyRing } from './key_ring.js';
 
@@ -138,7 +139,7 @@ export class KeyedSocket implements TcpSocket {
     if (this.side === 'server') this.socket.write(encodeOffer(this.ring.ids));
     // Each side waits for the other after its offer, so nothing may follow it.
     if (this.offer.length > OFFER_BYTES || !isKeyed(this.offer)) {
-      this.refuse(keyMismatch('this mount uses a cluster key, and the peer offered none'));
+      this.refuse(peerLacksKey());
       return;
     }
     const theirs = offeredIds(this.offer);

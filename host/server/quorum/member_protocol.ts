@@ -54,7 +54,7 @@ export interface MemberConfig extends MemberOptions {
   peerNetworks: readonly Network[];
   /** `meta_reuse` */
   metaReuse?: number | null;
-  /** the keys of `cluster_key` */
+  /** the cluster keys */
   clusterKeys?: readonly VolumeKey[] | null;
   /** memory of the server's core */
   coreMemoryBytes: number;

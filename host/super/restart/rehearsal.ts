@@ -9,13 +9,14 @@ import type { Env } from '../../env/env.js';
 import { openFuseDevice } from '../../env/fuse/device.js';
 import { FuseSession } from '../../fuse/session.js';
 import { parseOptions } from '../../mount/options.js';
-import { KeyRing } from '../../net/key/key_ring.js';
+import type { KeyRing } from '../../net/key/key_ring.js';
 import { ControlTree } from '../../observe/control.js';
 import { errnoError } from '../../observe/errors.js';
 import { silentLog as log } from '../../observe/log.js';
 import { ControlMount } from '../control.js';
 import { AgentFile } from '../metrics/agent_file.js';
 import { MountClient } from '../mount_client.js';
+import { followKeys } from '../mount_keys.js';
 import type { OpenVolume } from '../volume.js';
 import { HELPER_MEMORY, reopenVolume } from '../volume.js';
 import { restoreClient } from './client_state.js';
@@ -29,8 +30,7 @@ export async function rehearse(env: Env, optionsText: string, state: MountState)
 
   const options = parseOptions(optionsText);
   const opened = await reopenVolume(env, options, state.volume);
-  const keys = options.clusterKeyPath === null ? null
-    : await KeyRing.follow(env.clock, options.clusterKeyPath, state.volume.fsid, log);
+  const keys = await followKeys(env, log, opened, state.storedKey === true);
   keys?.stop();
 
   const { session } = restoreUnstarted(env, opened, keys, state);

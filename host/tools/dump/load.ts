@@ -9,7 +9,8 @@
  * The result is the original volume, with the same fsid and quorum addresses. Only seq and the next
  * inode number jump ahead, past all values used after the dump (core/load_gap.ts). To run alongside
  * the original, a copy needs its own addresses, and its own identity so that no host confuses the
- * two: `copy` writes a new fsid into every block header.
+ * two: `copy` writes a new fsid into every block header. A dump has no cluster key, so every load
+ * stores a new one.
  *
  * Spec: dump.md 4.
  */
@@ -26,6 +27,7 @@ import type { Random } from '../../env/random.js';
 import { blockCrc, checkBlock, deviceBlocks, writeBlock } from '../../disk/block.js';
 import { cloneConfigVersion } from '../../disk/clone_id.js';
 import { clearRollback } from '../../disk/rollback_marks.js';
+import { writeStoredKey } from '../../disk/stored_key.js';
 import { hasLoggedFsyncs } from '../../super/sync_log_probe.js';
 import { viewOf } from '../../util/bytes.js';
 import { bytesText } from '../../util/text.js';
@@ -231,8 +233,9 @@ Promise<LoadedVolume> {
   exclusion.verify();
   advanceCounters(superBlock, replaced, opts.clock);
   for (const [blkno, block] of quorum) await writeBlock(meta, 'small', blkno, block);
-  await meta.flush();
   const sb = SuperBlock.read(viewOf(superBlock), 0);
+  await writeStoredKey(meta, sb.hdr.fsid, opts.random);
+  await meta.flush();
   // An existing super block has the original's totals, which a mount checks against the devices.
   if (!isItsData || isAnew || opts.copy === true ||
       (await readOfflineSuper(data)).sb.syncLog !== sb.syncLog) {
