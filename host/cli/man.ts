@@ -213,7 +213,7 @@ scoutfs\\-fenced \\- fence failed scoutfs mounts
 .IR FILE ]
 .br
 .B scoutfs fenced \\-\\-confirm\\-off
-.I ADDRESS
+.IR ADDRESS | META\\-DEVICE
 .RB [ \\-y ]
 .RB [ \\-\\-force ]
 .SH DESCRIPTION
@@ -246,7 +246,9 @@ ADDRESS is a host's IPv4 address in the cluster. AGENT is one of ClusterLabs' fe
 .BR fence_ipmilan (8),
 and gets the parameters on standard input. Quote values that contain spaces; # starts a comment.
 A host is fenced when, on each of its lines, the action off has succeeded and the action status
-then reports off. The host stays off. The daemon never powers off its own host.
+then reports off, and its mount ignores a probe through the metadata device. A virtual machine that
+is not on is started first, which discards a saved state.
+The host stays off. The daemon never powers off its own host.
 It asks every device for its status at its start, after a reload and hourly;
 scoutfs doctor reports the results.
 .SH FENCE PROGRAM

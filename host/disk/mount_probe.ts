@@ -17,6 +17,8 @@ import type { ProbeScope, Question } from './probe_block.js';
 import { PROBE_OFFSET, QUESTIONS_MAX, isProbe, probeBlock, questionNonce, questionsIn } from
   './probe_block.js';
 
+/** Our mounts look for a probe once per second. */
+export const REPLY_WAIT_MS = 5000;
 const CHECK_MS = 250;
 /** The same once a mount of 0.4.0 is known to erase questions and answers. */
 const QUICK_CHECK_MS = 25;

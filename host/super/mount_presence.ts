@@ -11,6 +11,7 @@ import type { Client } from '../mount/client.js';
 import { errnoError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import { hostTagOf } from '../server/quorum/host_tag.js';
 import type { SlotClaim } from '../server/quorum/own_block.js';
 import type { WriteLease } from '../server/quorum/write_lease.js';
 import type { MountedLookup } from './lookup.js';
@@ -62,7 +63,8 @@ export class MountPresence {
     this.stopReplies = [vol.metaDevice, vol.dataDevice]
       .map((device) => replyToProbes(env.clock, device, () => !this.d.isForced(), rid));
 
-    await member.start(claim);
+    const hostTag = hostTagOf(env.localMounts(vol.metaDevice.path), vol.rid);
+    await member.start({ ...claim, hostTag });
     this.takeoverWait = null;
     lease.start();
   }

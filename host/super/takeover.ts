@@ -5,33 +5,37 @@
  * its original. A *stranger* is a mount in our slot, or at an address of this host, of which this
  * host has no record. Either it died in a reboot, or it is running on another host.
  *
+ * Silence does not prove that a stranger is dead: its host may be paused, with writes in flight
+ * that no lease can stop. So the host tag (quorum/host_tag.ts) must not name another host. A mount
+ * that has left no tag counts as this host's, because a host must mount after a crash.
+ *
  * Invariants
  *   - nothing but the probe blocks is written before all strangers have stayed silent
+ *   - a member replaces no mount of another host that may still write to the file system
  *   - without strangers nothing is written, and there is no wait
  *
  * Design: decisions/0048-writes-need-a-lease.md.
  */
 import * as F from '../core/format.js';
-import { MountProbe } from '../disk/mount_probe.js';
+import { MountProbe, REPLY_WAIT_MS } from '../disk/mount_probe.js';
 import { MODULE_SILENCE_MS } from '../disk/probe_block.js';
 import { readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { isMarkedRid } from '../net/rid_mark.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { MountedClient } from '../server/mounted_clients.js';
+import { isOfOtherHost } from '../server/quorum/host_tag.js';
 import type { SlotClaim } from '../server/quorum/own_block.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import type { OldLeader, Slot, SlotBlock } from '../server/quorum/quorum_block.js';
 import { latestElection, leadersToFence, presentSlots, quorumEvent, serverSlot } from
   '../server/quorum/quorum_block.js';
 import { SlotPoller } from '../server/quorum/slot_poller.js';
-import { hex16 } from '../util/text.js';
+import { hex16, shellWord } from '../util/text.js';
 import { probeDataOwner } from './data_owner.js';
 import type { MountedLookup } from './lookup.js';
 import type { Volume } from './volume.js';
 
-/** Our mounts look for a probe once per second. */
-const REPLY_WAIT_MS = 5000;
 /** A new server can commit shortly before its FENCE event is written. */
 const FENCE_EVENT_WAIT_MS = 5000;
 
@@ -56,7 +60,7 @@ class Survey {
   private mounted: Promise<MountedClient[] | null> | null = null;
 
   constructor(private readonly d: TakeoverDeps, private readonly slots: readonly Slot[],
-    blocks: readonly SlotBlock[]) {
+    private readonly blocks: readonly SlotBlock[]) {
     this.slotNr = d.vol.options.quorumSlotNr;
     this.host = d.env.localMounts(d.vol.metaDevice.path);
     this.own = blocks.find((b) => b.slot === this.slotNr)?.block;
@@ -109,6 +113,22 @@ class Survey {
     return strangers;
   }
 
+  /** One of the `strangers` that another host has started, and that no leader has fenced. */
+  async ofOtherHost(strangers: readonly bigint[]): Promise<bigint | null> {
+    const { host } = this;
+    const local = this.blocks.filter(({ slot }) =>
+      this.slots.some(({ nr, at }) => nr === slot && host.isLocal(at.addr)));
+
+    for (const rid of strangers) {
+      // A mount without a slot has no block. It ran beside the last mount of our slot.
+      const found = local.find(({ block }) => block.events.some((e) => e.rid === rid)) ??
+        local.find(({ slot }) => slot === this.slotNr);
+      if (found === undefined || !isOfOtherHost(host, found.block)) continue;
+      if (this.unfenced.some((old) => old.rid === rid) || !await this.isUnlisted(rid)) return rid;
+    }
+    return null;
+  }
+
   private isUnrecorded(rid: bigint): boolean {
     return this.host.hasRecord?.(rid) === false;
   }
@@ -141,7 +161,7 @@ class Survey {
 
 /**
  * @returns what the member has to know to record its BEGIN
- * @throws SLOT_IN_USE (EBUSY) if a stranger is alive; EINTR; EIO
+ * @throws SLOT_IN_USE (EBUSY) if a stranger is alive, or may be paused; EINTR; EIO
  */
 export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
   const { metaDevice, metaSuper } = d.vol;
@@ -157,6 +177,10 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
     const silence = requireSilence(d, survey, strangers);
     // The mounts that a snapshot records are silent too.
     await probeDataOwner(d.env, d.vol, silence);
+
+    // Only a leader fences, so a mount without a slot replaces no other.
+    const unconfirmed = slotNr === null ? null : await survey.ofOtherHost(strangers);
+    if (unconfirmed !== null) throw mayBePaused(metaDevice.path, unconfirmed);
   }
 
   const { own } = survey;
@@ -166,6 +190,14 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
   }
   // Any of them may have had the slot, but none is known to.
   return { lastRid: null, replaced: [], isTakeover: strangers.length > 0 };
+}
+
+function mayBePaused(metaPath: string, rid: bigint): ScoutfsError {
+  return new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
+    message: `${metaPath}: the volume may be in use by another host: its mount ${hex16(rid)} ` +
+      'does not answer, but may only be paused; make sure that the host is off, run scoutfs ' +
+      `fenced --confirm-off ${shellWord(metaPath)}, and try again`,
+  });
 }
 
 async function requireSilence(d: TakeoverDeps, survey: Survey, strangers: readonly bigint[]):

@@ -1,7 +1,8 @@
 /**
- * The guards of `fenced --confirm-off` against a host that is not off. The volumes are image files
- * whose slot 1 has an unfenced leader. The test plays this host's mounts, with plain files as their
- * control trees, and no connection is made. mounted/confirm_off.test.ts has a real cluster.
+ * The guards of `fenced --confirm-off` and of the fencing daemon against a host that is not off.
+ * The volumes are image files whose slot 1 has an unfenced leader. The test plays this host's
+ * mounts, with plain files as their control trees, and no connection is made.
+ * mounted/confirm_off.test.ts has a real cluster.
  */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -11,6 +12,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { confirmOff } from '../../host/admin/confirm_off/confirm.js';
 import { findLifeSigns } from '../../host/admin/confirm_off/life_signs.js';
+import { verifyOff } from '../../host/admin/confirm_off/verify_off.js';
 import { answeringMounts } from '../../host/admin/fencing/records.js';
 import * as F from '../../host/core/format.js';
 import { replyToProbes } from '../../host/disk/probe_block.js';
@@ -233,3 +235,17 @@ t.test('on a terminal, only yes confirms', { skip: process.geteuid?.() !== 0 && 
     t.notOk(isFenced());
     t.match(await answer('y'), [0, /are fenced/]);
   });
+
+t.test('a power-off through the fence device of another host is detected', async (t) => {
+  newHost();
+  const volume = await mountVolume(t);
+  const verify = (rid: bigint): Promise<string | null> => verifyOff({
+    ident: basename(volume.control), dir: '', rid: hex16(rid), ipv4Addr: HOST, reason: 'test' });
+  t.equal(await verify(RID), null, 'a silent mount is off');
+
+  volume.resume();
+  t.match(await verify(RID), /127\.0\.0\.1 reports off, but mount 0+77 still answers/);
+
+  fs.renameSync(volume.meta, `${volume.meta}.moved`);
+  t.match(await verify(RID), /cannot verify the power-off/, 'no probe is no proof');
+});

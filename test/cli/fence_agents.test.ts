@@ -85,6 +85,42 @@ t.test('a host is fenced only when every device confirms that it is off', async 
   t.match(await powerOff(await readAgentTable(path), HOST + 1, context), /no line for 10\.0\.0\.2/);
 });
 
+t.test('a guest that counts as off cannot resume from a saved state', async (t) => {
+  // As with libvirt, a saved guest has the status off, and only `on` consumes its state.
+  const script = `#!/bin/sh
+input=$(cat); action=\${input##*action=}; state=$(cat "$0.state")
+echo $action >> "$0.calls"
+case "$input" in *broken=$action*) exit 1 ;; esac
+case $action/$state in
+  status/running) ;;
+  status/*) exit 2 ;;
+  on/*) echo running > "$0.state" ;;
+  off/running) echo off > "$0.state" ;;
+esac
+`;
+  const fence = async (name: string, state: string, parameters = '') => {
+    const path = join(dir, name);
+    fs.writeFileSync(path, script, { mode: 0o755 });
+    fs.writeFileSync(`${path}.state`, state);
+    fs.writeFileSync(`${path}.calls`, '');
+    const failure = await powerOff(await table(`10.0.0.1 ${path} ${parameters}`), HOST, context);
+    const read = (suffix: string): string => fs.readFileSync(path + suffix, 'utf8').trim();
+    return { failure, state: read('.state'), wasStarted: read('.calls').includes('on') };
+  };
+
+  for (const name of ['fence_virsh', 'fence_vmware_rest', 'fence_xvm']) {
+    t.strictSame(await fence(name, 'saved'), { failure: null, state: 'off', wasStarted: true });
+  }
+  t.match(await fence('fence_virsh', 'saved', 'broken=on'),
+    { failure: /cannot start the guest .*fence_virsh on exited with status 1/ });
+  t.match(await fence('fence_virsh', 'saved', 'broken=status'),
+    { failure: /status/, state: 'off' });
+
+  const notStarted = { failure: null, state: 'off', wasStarted: false };
+  t.strictSame(await fence('fence_virsh', 'running'), notStarted, 'a hung guest');
+  t.strictSame(await fence('fence_ipmilan', 'off'), notStarted, 'a physical host');
+});
+
 t.test('a hung agent is killed together with its children', async (t) => {
   const timeouts: (() => void)[] = [];
   const clock = { ...realClock, after(_: number, fn: () => void) {

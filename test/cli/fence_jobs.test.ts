@@ -18,7 +18,7 @@ const HANG = 'trap "exit 0" TERM INT HUP; sleep 600 & echo $! > pid.$rid; wait';
 const AGENT = 'case $(cat) in *action=off*) echo off >> calls ;; *) exit 2 ;; esac';
 
 /** Both scripts run in the test's directory. The table has one host, 10.0.0.1. */
-function setUp(t: Test, scripts: { program?: string; agent?: string },
+function setUp(t: Test, scripts: { program?: string; agent?: string; liveRid?: string },
   over: Partial<FenceSetup> = {}) {
   const dir = t.testdir();
   const script = (name: string, body: string): string => {
@@ -36,7 +36,10 @@ function setUp(t: Test, scripts: { program?: string; agent?: string },
   const lines: string[] = [];
   const log = (line: string): void => { lines.push(line); };
   const net = { isLocal: () => false };
-  const jobs = new FenceJobs({ clock: realClock, net, setup: () => setup, out: log, err: log });
+  const verifyOff = ({ rid }: FenceRequest): Promise<string | null> =>
+    Promise.resolve(rid === scripts.liveRid ? 'it still answers' : null);
+  const jobs =
+    new FenceJobs({ clock: realClock, net, setup: () => setup, verifyOff, out: log, err: log });
   t.teardown(() => { jobs.stop(); });
   const read = (path: string): string =>
     fs.existsSync(join(dir, path)) ? fs.readFileSync(join(dir, path), 'utf8').trim() : '';
@@ -95,6 +98,14 @@ t.test('after a failed program the agents run, if the request is still open', as
   await s.poll('a');
   await s.jobs.ended();
   t.strictSame([s.result('a'), s.read('calls')], ['fenced', 'off']);
+});
+
+t.test('a request fails if its mount outlives the power-off', async (t) => {
+  const s = setUp(t, { agent: AGENT, liveRid: 'a' });
+  await s.poll('a', 'b');
+  await s.jobs.ended();
+  t.strictSame(['a', 'b'].map(s.result), ['error', 'fenced']);
+  t.match(s.lines.join('\n'), 'error: rid a: it still answers');
 });
 
 t.test('the mounts of one host share a power-off that began after their requests', async (t) => {

@@ -1,7 +1,8 @@
 /**
  * Two simulated hosts that have the same addresses and devices, and no network between them: a
  * standby, or a cloned virtual machine. Each knows only the mounts that it has started since its
- * last boot.
+ * last boot. They are clones with one host ID, so either replaces the other's silent mount, unless
+ * a test gives them IDs of their own.
  *
  * The oracles are the promises of docs/reference/fencing.md:
  *   - once the other host has acknowledged a write, an earlier mount neither acknowledges nor
@@ -39,6 +40,8 @@ class SharedAddressWorld extends ClusterWorld {
   private readonly wires = new Map<SimHost, Wire>();
   /** The processes since each host's last boot. */
   started: SimProcess[] = [];
+  /** By host number. Null stands for release 0.7.0, which records no host. */
+  readonly hostIds = new Map<number, string | null>([[1, 'clone'], [2, 'clone']]);
 
   override netOf(p: SimProcess): WireNet {
     const wire = this.wires.get(p.host) ?? new Wire(this.clock, this.below);
@@ -51,7 +54,9 @@ class SharedAddressWorld extends ClusterWorld {
     const base = super.localMountsOf(p);
     const hasRecord = (rid: bigint): boolean =>
       this.started.some((other) => other.host === p.host && other.rid === rid);
-    return { ...base, hasRecord, stateOf: (rid) => hasRecord(rid) ? base.stateOf(rid) : 'gone' };
+    const id = this.hostIds.get(p.host.nr) ?? null;
+    return { ...base, hasRecord, ...id !== null && { hostId: () => id },
+      stateOf: (rid) => hasRecord(rid) ? base.stateOf(rid) : 'gone' };
   }
 }
 

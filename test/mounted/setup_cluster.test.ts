@@ -125,9 +125,7 @@ t.test('the fencing of a mounted member', { skip }, async (t) => {
 
     # A blocked cluster gets the new table, and nothing else.
     echo 'fence secs_since 1.0 rid 0a' >pending; mount --bind pending /run/scoutfs/f.*/debug/pending
-    [ $(grep -c 'saved state' out) = 0 ]; ln -s agent /root/fence_virsh
-    sed 's/agent plug=4/fence_virsh plug=5/' $TABLE >new; setup --fence new
-    grep 'fence_virsh .*saved state.*ON_SHUTDOWN=shutdown' out
+    sed 's/agent plug=4/agent plug=5/' $TABLE >new; setup --fence new
     grep 'was blocked' out; grep 'status 5' out; grep '^\[1/1\] Install' out; cmp new /run/loaded`);
 });
 

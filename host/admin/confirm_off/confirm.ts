@@ -38,9 +38,9 @@ const RECORDS_POLL_MS = 3000;
 const PROMPT_MS_MAX = 1000;
 /** Several turns of a leader that waits for recovery, and then for a fence agent's time limit. */
 const WAIT_MS = 600_000;
-const DANGER = 'A host that is confirmed as off and can still write to the devices corrupts the ' +
-  'volume. Continue only if it is disconnected from power or from the storage. A paused or saved ' +
-  'virtual machine is not off.';
+export const DANGER = 'A host that is confirmed as off and can still write to the devices ' +
+  'corrupts the volume. Continue only if it is disconnected from power or from the storage. A ' +
+  'paused or saved virtual machine is not off.';
 const PROBE_LIMIT = 'Mounts of upstream\'s module and of releases up to 0.4.0 do not answer the ' +
   'probe through the metadata device, and those of 0.5.0 stop when the leader changes. Without ' +
   'their network, they can show no sign of life.';

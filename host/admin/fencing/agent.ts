@@ -4,9 +4,11 @@
  * An agent reads `name=value` lines from standard input, so passwords appear neither in its
  * arguments nor in its environment. Its `status` action exits with 0 for on and 2 for off.
  *
- * Invariant: a host counts as fenced only if `off` succeeded on each of its devices, and then a
- * separate `status` reported off. Neither suffices alone: some agents return from `off` without
- * waiting, and an interpreter that fails to start an agent also exits with 2.
+ * Invariants
+ *   - a host is off only if `off` succeeded on each of its devices, and then a separate `status`
+ *     reported off. Neither suffices alone: some agents return from `off` without waiting, and an
+ *     interpreter that fails to start an agent also exits with 2.
+ *   - a virtual machine is powered off only after it was on, so that no saved state remains
  */
 import { basename } from 'node:path';
 import { ipv4String } from '../../env/net.js';
@@ -15,6 +17,11 @@ import type { ChildContext } from './child.js';
 import { runChild } from './child.js';
 
 const STATUS_OFF = 2;
+/** The agents of platforms that can save a guest's memory, by the word after `fence_`. */
+const HYPERVISORS = [
+  'aliyun', 'aws', 'azure', 'gce', 'kubevirt', 'openstack', 'pve', 'rhevm', 'vbox', 'virsh', 'virt',
+  'vmware', 'xenapi', 'xvm',
+];
 const OUTPUT_CHARS_MAX = 1024 * 1024;
 const MESSAGE_CHARS_MAX = 400;
 const SECRET_NAME = /pass|pwd|secret|token|key|community|kg$/i;
@@ -45,7 +52,7 @@ function inputLine([name, value]: readonly [string, string]): string {
   return /^".*"$|\s$/s.test(value) ? `${name}="${value}"\n` : `${name}=${value}\n`;
 }
 
-async function runAgent(device: FenceDevice, action: 'off' | 'status', c: ChildContext):
+async function runAgent(device: FenceDevice, action: 'on' | 'off' | 'status', c: ChildContext):
 Promise<Ran> {
   let output = '';
   // Most agents are Python programs, whose deprecation warnings would bury their messages.
@@ -71,7 +78,23 @@ export async function powerStatus(device: FenceDevice, c: ChildContext): Promise
   return { power: status === 0 ? 'on' : 'off', text: messages };
 }
 
+/**
+ * A saved guest is reported as off, and `off` leaves its state in place. Resuming it consumes that
+ * state, and is harmless now, because its locks and free blocks are still its own.
+ * @returns null if the host has no saved state, else the failure
+ */
+async function resumeSavedGuest(device: FenceDevice, c: ChildContext): Promise<string | null> {
+  if (!HYPERVISORS.includes(basename(device.agent).split('_')[1] ?? '')) return null;
+  if ((await powerStatus(device, c)).power === 'on') return null;
+
+  const on = await runAgent(device, 'on', c);
+  return on.status === 0 ? null : `cannot start the guest to discard a saved state: ${on.failure}`;
+}
+
 async function deviceOff(device: FenceDevice, c: ChildContext): Promise<string | null> {
+  const failure = await resumeSavedGuest(device, c);
+  if (failure !== null) return failure;
+
   const off = await runAgent(device, 'off', c);
   if (off.status !== 0) return off.failure;
   const { power, text } = await powerStatus(device, c);

@@ -22,7 +22,7 @@ import { readAgentTable } from './agent_table.js';
 import { loadedLines } from './check.js';
 import { loadFencedConfig } from './config.js';
 import { DeviceWatch } from './device_watch.js';
-import type { FenceRequest, FenceSetup } from './jobs.js';
+import type { FenceJobDeps, FenceRequest, FenceSetup } from './jobs.js';
 import { FenceJobs } from './jobs.js';
 import { findRequests } from './requests.js';
 import type { FailedRequest } from './status.js';
@@ -46,12 +46,12 @@ export class Fenced {
   private readonly silent = new Set<string>();
 
   constructor(private readonly io: ToolIo, private readonly path: string,
-    private config: FenceSetup) {
+    private config: FenceSetup, verifyOff: FenceJobDeps['verifyOff']) {
     const shared = { setup: () => this.config,
       out: (text: string) => { this.out(text); }, err: (text: string) => { this.err(text); } };
     this.loadedSec = io.env.clock.now().sec;
     this.watch = new DeviceWatch({ env: io.env, ...shared });
-    this.jobs = new FenceJobs({ clock: io.env.clock, net: io.env.net, ...shared,
+    this.jobs = new FenceJobs({ clock: io.env.clock, net: io.env.net, verifyOff, ...shared,
       starting: () => { this.watch.cancel(); },
       failed: (request, failure) => { this.noteFailure(request, failure); } });
   }

@@ -1,7 +1,7 @@
 /**
  * Handles the fence requests of `scoutfs fenced` concurrently, one job for each.
  *
- *   wait for a free slot -> the fence program -> if it fails, the agents -> `fenced` or `error`
+ *   wait for a free slot -> the fence program -> if it fails, the agents and a probe -> the result
  *
  * While a job exists, it writes to its request's `progress` file, so that the leader keeps waiting.
  * A job outlives its request: if the same server repeats the request, it gets that job's result.
@@ -10,6 +10,7 @@
  *   - a request has at most one job, and every job ends, because each child has a time limit
  *   - an address has one power-off at a time, and a request's result is from one that began later
  *   - a program or a power-off starts only for a request that has just been read as open
+ *   - after the agents, a request is confirmed only if its mount ignores a probe
  *   - the agents never power off this host: the leader fences local mounts itself (server/fence.ts)
  *
  * Decision 40.
@@ -50,6 +51,8 @@ export interface FenceJobDeps {
   net: Pick<Net, 'isLocal'>;
   /** The current configuration. */
   setup(): FenceSetup;
+  /** Runs after a power-off. @returns null if the mount is silent, else the failure */
+  verifyOff(request: FenceRequest): Promise<string | null>;
   /** Called before a job starts. */
   starting?(): void;
   failed?(request: FenceRequest, failure: string): void;
@@ -156,7 +159,7 @@ export class FenceJobs {
         this.leftToLeader.add(r.dir);
         return;
       }
-      failure = await this.powerOff(r, addr);
+      failure = await this.powerOff(r, addr) ?? await d.verifyOff(r);
     }
     if (failure === CLOSED) {
       d.out(`rid ${r.rid}: the request is no longer open: not fencing ${r.ipv4Addr}`);

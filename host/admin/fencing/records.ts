@@ -10,7 +10,7 @@ import { openFile } from '../../api/open.js';
 import { Core } from '../../core/core.js';
 import { QUORUM_EVENT_BEGIN } from '../../core/format.js';
 import type { SuperBlock } from '../../core/format.js';
-import { MountProbe } from '../../disk/mount_probe.js';
+import { MountProbe, REPLY_WAIT_MS } from '../../disk/mount_probe.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
@@ -30,8 +30,6 @@ import { forReading, withDevice } from '../../tools/with_devices.js';
 import { hex16 } from '../../util/text.js';
 
 const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
-/** Our mounts look for a probe once per second. */
-const REPLY_WAIT_MS = 5000;
 const READS_MAX = 3;
 
 export type { FenceRecord };

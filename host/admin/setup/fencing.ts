@@ -7,13 +7,12 @@
  *   - only `--fence` replaces a table, so an old join file cannot bring back an old one
  */
 import * as fs from 'node:fs';
-import { basename, resolve } from 'node:path';
+import { resolve } from 'node:path';
 import { pidPath, readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
-import type { FenceDevice } from '../fencing/agent_table.js';
 import { parseAgentTable } from '../fencing/agent_table.js';
 import { checkDevices, tableDigest } from '../fencing/check.js';
 import type { FencedConfig } from '../fencing/config.js';
@@ -29,11 +28,6 @@ export const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
 export const TABLE_SETTING = `SCOUTFS_FENCED_AGENTS=${TABLE_PATH}`;
 const UNIT = 'scoutfs-fenced.service';
 const START_WAIT_MS = 60_000;
-/** The agents of platforms that can save a guest's memory, by the word after `fence_`. */
-const HYPERVISORS = [
-  'aliyun', 'aws', 'azure', 'compute', 'gce', 'openstack', 'pve', 'rhevm', 'vbox', 'virsh', 'virt',
-  'vmware', 'xenapi', 'xvm',
-];
 
 export interface FencingPlan extends FenceRecord {
   table: string;
@@ -87,22 +81,11 @@ Promise<{ table: string; source: string }> {
     + "for each host, such as '10.0.0.1 fence_ipmilan ip=BMC lanplus=1 username=U password=P'");
 }
 
-function noteSavedGuests(s: Setup, devices: readonly FenceDevice[]): void {
-  const agents = devices.map(({ agent }) => basename(agent));
-  const agent = agents.find((name) => HYPERVISORS.includes(name.split('_')[1] ?? ''));
-  if (agent === undefined) return;
-
-  s.notes.push(`${agent} may report a saved or suspended virtual machine as off, and resuming that `
-    + "guest can corrupt the volume. Discard a fenced guest's saved state before you start it, and "
-    + 'make the hypervisor shut guests down (libvirt-guests: ON_SHUTDOWN=shutdown).');
-}
-
 async function testTable(s: Setup, table: string, source: string, config: FencedConfig,
   { members, changingFsid }: FencingRequest): Promise<Omit<FencingPlan, 'table' | 'steps'>> {
   const devices = parseAgentTable(table, source);
   const hosts = [...new Set(devices.flatMap(({ addrs }) => addrs))].sort((a, b) => a - b);
   const digest = tableDigest(devices);
-  noteSavedGuests(s, devices);
 
   const missing = members.filter((addr) => !hosts.includes(addr));
   if (missing.length > 0) {

@@ -7,11 +7,13 @@
 import type { Clock } from '../clock.js';
 import { deviceWriters, mayBeSameDevice } from '../device/writers.js';
 import { isLocalAddr } from '../host_addr.js';
+import { hostIdOf } from './host_id.js';
 import type { MountInfo } from './rundir.js';
 import { hiddenMounts, innermostPid } from './pid_view.js';
 import {
   daemonRuns, holdsLife, isCopiedRecord, isKernelMount, killMount, listMounts, removeMount,
 } from './rundir.js';
+import { realSystem } from './system_files.js';
 
 /** Polling interval while the state is unclear. */
 const UNCLEAR_PAUSE_MS = 250;
@@ -32,6 +34,8 @@ export interface LocalMounts {
    * is dead. Without this method, `stateOf` must answer for all hosts.
    */
   hasRecord?(rid: bigint): boolean;
+  /** Identifies this host across reboots. Without this method, mounts record no host. */
+  hostId?(): string;
   /**
    * The rids of the recorded mounts that use a quorum slot. Null, like the absence of this method,
    * means that they cannot be determined.
@@ -64,6 +68,7 @@ export function hostMounts(clock: Clock, metaPath: string): LocalMounts {
       const mount = find(rid);
       return mount !== undefined && !isCopiedRecord(mount);
     },
+    hostId: () => hostIdOf(realSystem),
     inSlot: (slotNr) => isKernelMount() ? null
       : list().filter((m) => m.quorumSlotNr === slotNr).map((m) => m.rid),
     pause: () => clock.sleep(UNCLEAR_PAUSE_MS),

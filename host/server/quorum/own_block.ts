@@ -49,6 +49,8 @@ export interface SlotClaim {
   replaced: readonly bigint[];
   /** There are such mounts, or the block is unreadable and there may be. */
   isTakeover: boolean;
+  /** Recorded with every event (host_tag.ts). */
+  hostTag?: number | undefined;
 }
 
 export interface OwnBlockOptions {
@@ -208,7 +210,7 @@ export class OwnQuorumBlock {
 
   private async write(block: F.QuorumBlock): Promise<void> {
     await this.device.write((F.QUORUM_BLKNO + this.slot) * F.BLOCK_SM_SIZE,
-      encodeQuorumBlock(block));
+      encodeQuorumBlock({ ...block, hostTag: this.options?.claim?.hostTag }));
   }
 
   /** Makes a write durable. `previous` is what it has replaced. */

@@ -7,6 +7,8 @@
  *  ╘══════════╧═══════════╧═══════╧══════╧═══════╧═══════╧══════╧═════╧═══════╛
  *                           40 bytes each: write_nr, rid, term, time
  *
+ * The padding of BEGIN's time holds the host tag (host_tag.ts).
+ *
  * A slot's block is written only by the mount in that slot (own_block.ts), and read by all mounts:
  * clients find the server in it, new servers the leaders they have to fence (old_leaders.ts).
  * Source: quorum.md 1, 4, 6, 7.
@@ -30,6 +32,7 @@ const MULTICAST_FIRST = 0xe0000000;
 const MULTICAST_LAST = 0xefffffff;
 const BROADCAST = 0xffffffff;
 const READS_MAX = 3;
+const HOST_TAG_OFFSET = 76;
 
 /** The error code of a block that was read but is invalid. */
 export const BAD_QUORUM_BLOCK = 'QUORUM_BLOCK';
@@ -45,9 +48,13 @@ export interface Slot {
   at: Endpoint;
 }
 
+export interface TaggedQuorumBlock extends F.QuorumBlock {
+  hostTag?: number | undefined;
+}
+
 export interface SlotBlock {
   slot: number;
-  block: F.QuorumBlock;
+  block: TaggedQuorumBlock;
 }
 
 /** The configured slots in order of their numbers. */
@@ -98,16 +105,18 @@ function badConfig(message: string): ScoutfsError {
 }
 
 /** Bytes of a whole block with its checksum. */
-export function encodeQuorumBlock(block: F.QuorumBlock): Uint8Array {
+export function encodeQuorumBlock(block: TaggedQuorumBlock): Uint8Array {
   const bytes = alignedMemory(F.BLOCK_SM_SIZE);
   const view = viewOf(bytes);
   F.QuorumBlock.write(view, 0, block);
+  view.setUint32(HOST_TAG_OFFSET, block.hostTag ?? 0, true);
   view.setUint32(0, crc32c(CRC_INIT, bytes.subarray(CRC_BYTES)), true);
   return bytes;
 }
 
 /** Checks and decodes a slot's block. @throws EIO */
-export function decodeQuorumBlock(bytes: Uint8Array, slot: number, fsid: bigint): F.QuorumBlock {
+export function decodeQuorumBlock(bytes: Uint8Array, slot: number, fsid: bigint):
+TaggedQuorumBlock {
   const view = viewOf(bytes);
   const hdr = F.BlockHeader.read(view, 0);
   let fault = '';
@@ -120,12 +129,24 @@ export function decodeQuorumBlock(bytes: Uint8Array, slot: number, fsid: bigint)
       message: `quorum block of slot ${slot} has a wrong ${fault}`, data: { slot },
     });
   }
-  return F.QuorumBlock.read(view, 0);
+
+  const hostTag = view.getUint32(HOST_TAG_OFFSET, true);
+  return { ...F.QuorumBlock.read(view, 0), ...hostTag !== 0 && { hostTag } };
+}
+
+/** Removes the host tag from an encoded block. A corrupt block stays corrupt. */
+export function eraseHostTag(bytes: Uint8Array): void {
+  const view = viewOf(bytes);
+  const crcOf = (): number => crc32c(CRC_INIT, bytes.subarray(CRC_BYTES));
+  if (crcOf() !== view.getUint32(0, true)) return;
+
+  view.setUint32(HOST_TAG_OFFSET, 0, true);
+  view.setUint32(0, crcOf(), true);
 }
 
 /** Reads a slot's block. @throws EIO */
 export async function readQuorumBlock(device: Device, slot: number, fsid: bigint):
-Promise<F.QuorumBlock> {
+Promise<TaggedQuorumBlock> {
   const bytes = alignedMemory(F.BLOCK_SM_SIZE);
   await device.read((F.QUORUM_BLKNO + slot) * F.BLOCK_SM_SIZE, bytes);
   return decodeQuorumBlock(bytes, slot, fsid);
@@ -133,7 +154,7 @@ Promise<F.QuorumBlock> {
 
 /** A slot's block, or the error if repeated reads fail: its owner may be writing it. */
 export async function readQuorumBlockOrError(device: Device, slot: number, fsid: bigint):
-Promise<F.QuorumBlock | ScoutfsError> {
+Promise<TaggedQuorumBlock | ScoutfsError> {
   for (let reads = 1; ; reads++) {
     try {
       return await readQuorumBlock(device, slot, fsid);

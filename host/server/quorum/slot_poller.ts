@@ -10,14 +10,13 @@
  *   - a slot has one read in flight at most
  */
 import { BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../core/format.js';
-import type { QuorumBlock } from '../../core/format.js';
 import { newBlock } from '../../disk/block.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { withTimeout } from '../../util/async.js';
-import type { Slot, SlotBlock } from './quorum_block.js';
+import type { Slot, SlotBlock, TaggedQuorumBlock } from './quorum_block.js';
 import { decodeQuorumBlock } from './quorum_block.js';
 
 /** The error code for a device that now holds another volume. */
@@ -42,7 +41,7 @@ class PolledSlot {
   private isReading = false;
   private readonly buffer = newBlock('small');
   /** The blocks rarely change, and comparing one is much faster than decoding it. */
-  private last: { bytes: Uint8Array; block: QuorumBlock } | null = null;
+  private last: { bytes: Uint8Array; block: TaggedQuorumBlock } | null = null;
 
   constructor(private readonly vol: PolledVolume, readonly slot: number) {}
 

@@ -38,6 +38,7 @@ import { randomFsid, randomUuid, retireVolume } from '../mkfs.js';
 import { dataSuperBlock } from '../prepare_empty_data_device.js';
 import { checkSlots, slotArray } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
+import { eraseHostTag } from '../../server/quorum/quorum_block.js';
 import { offlineStage } from '../rewrite/offline.js';
 import { quorumBlocks, rebuild, superBlockOf } from '../rewrite/rewrite.js';
 import type { RebuildOptions } from '../rewrite/rewrite.js';
@@ -158,6 +159,8 @@ function exact(dump: Dump, meta: Device, superBlock: Uint8Array, opts: LoadOptio
     for (let b = QUORUM_BLKNO; b < QUORUM_BLKNO + QUORUM_BLOCKS; b++) {
       const block = (await dump.smallBlock(b)).slice();
       if (fsid !== null) changeFsid(block, fsid);
+      // The new slots belong to whichever hosts mount them first.
+      if (opts.slots !== undefined) eraseHostTag(block);
       quorum.set(b, block);
     }
     return { superBlock, quorum };

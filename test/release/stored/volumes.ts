@@ -77,6 +77,7 @@ const SYNC_LOG: Site = {
       inCi: ['0.4.0', '0.7.0'],
       script: `exits 0 scoutfs sync-log status /dev/meta /dev/data
         says 'since the last commit: [1-9]'
+        scoutfs fenced --confirm-off /dev/meta --yes
         mount_volume /dev/meta /dev/data; manifest | diff /scratch/manifest -
         is_consistent /dev/meta /dev/data`,
     },
