@@ -145,7 +145,8 @@ async function soak(cluster: ClusterMounts, dir: string): Promise<void> {
 
 const missing = skipWithoutFuse();
 if (missing !== false) refuse(missing);
-const cluster = await ClusterMounts.make('bench-memory', { members: 1, clients: 1 });
+const cluster = await ClusterMounts.make('bench-memory',
+  { members: 1, clients: 1, usesStoredKey: true });
 try {
   const dir = join(cluster.dir, 'probe');
   fs.mkdirSync(dir);

@@ -43,7 +43,7 @@ const runDirs = tempDir('scoutfs-bench-hosts');
 const net = new NetHosts(runDirs.dir, Math.max(...counts));
 const { hosts } = net;
 const cluster = await ClusterMounts.make('bench-bandwidth',
-  { members: 1, clients: hosts.length - 1, hosts });
+  { members: 1, clients: hosts.length - 1, hosts, usesStoredKey: true });
 const links: FaultyDevices[] = [];
 try {
   for (const node of cluster.nodes) {

@@ -15,6 +15,7 @@
  *   - a flush drops no page that it has written: direct I/O may have pinned it, and would then put
  *     its data into a page that belongs to no file
  *   - only the READ of a single page waits, and it holds no lock
+ *   - writeback exceeds a quota only for pages that were filled before it was reached
  *
  * Spec: fuse.md 5.12. Reasons: docs/decisions/0061.
  */
@@ -61,6 +62,17 @@ interface Holes {
   ranges: BlockRange[];
 }
 
+function addRange(ranges: BlockRange[], range: BlockRange): void {
+  const latest = ranges.at(-1);
+  if (latest?.last === range.first - 1) latest.last = range.last;
+  else ranges.push({ ...range });
+
+  if (ranges.length <= RANGES_MAX) return;
+  const first = Math.min(...ranges.map((one) => one.first));
+  const last = Math.max(...ranges.map((one) => one.last));
+  ranges.splice(0, Infinity, { first, last });
+}
+
 export interface MappedHolesDeps extends Pick<DataContext, 'cx' | 'map' | 'extents' | 'guard'> {
   gate: SpaceGate;
   kernel: KernelCache;
@@ -74,7 +86,11 @@ export class MappedHoles implements PendingWriteback {
   private readonly holes = new Map<number, Holes>();
   /** The sum over `holes`, and over those that are being dropped. */
   private blocks = 0;
+  /** By inode, the pages that were filled over quota. */
+  private readonly pastQuota = new Map<number, BlockRange[]>();
   private flushing: Promise<void> | null = null;
+  /** In the latest flush. An empty pool proves nothing: another writer may just have used it. */
+  private hasRefillFailed = false;
   /** It can outlast its flush. */
   private writingBack: Promise<void> | null = null;
   /** By thread, for READs that are about to run again. */
@@ -124,7 +140,9 @@ export class MappedHoles implements PendingWriteback {
     if (!isFull()) throw gate.waitForRoom(inode.ino, inode.onlineBlocks > 0, FAULT_BLOCKS);
 
     op.unlockAll();
-    throw new Wait(this.flush().then(() => { if (isFull()) throw errnoError('ENOSPC'); }));
+    throw new Wait(this.flush().then(() => {
+      if (this.hasRefillFailed && isFull()) throw errnoError('ENOSPC');
+    }));
   }
 
   get spareBlocks(): number {
@@ -163,15 +181,23 @@ export class MappedHoles implements PendingWriteback {
     const holes = this.holes.getOrInsert(ino, { blocks: 0, ranges: [] });
     holes.blocks += blocks;
     this.blocks += blocks;
+    addRange(holes.ranges, range);
+  }
 
-    const latest = holes.ranges.at(-1);
-    if (latest?.last === range.first - 1) latest.last = range.last;
-    else holes.ranges.push({ ...range });
+  /**
+   * Call before a READ fills holes. Over quota only faults are refused, but a mapping can also
+   * dirty the pages of other readers. @throws Wait
+   */
+  noteQuota(op: Op, inode: InodeRec, range: BlockRange): void {
+    if (this.isOverQuota(op, inode)) addRange(this.pastQuota.getOrInsert(inode.ino, []), range);
+    else this.pastQuota.delete(inode.ino);
+  }
 
-    if (holes.ranges.length <= RANGES_MAX) return;
-    const first = Math.min(...holes.ranges.map((one) => one.first));
-    const last = Math.max(...holes.ranges.map((one) => one.last));
-    holes.ranges = [{ first, last }];
+  /** Whether the quota denies writeback a block in `first .. last`. @throws Wait */
+  isDenied(op: Op, inode: InodeRec, first: number, last: number): boolean {
+    const ranges = this.pastQuota.get(inode.ino);
+    if (ranges?.some((one) => one.first <= last && one.last >= first) !== true) return false;
+    return !this.d.cx.quotas.allowsWriteback(op, inode);
   }
 
   /** Records that writeback has allocated blocks. */
@@ -187,9 +213,10 @@ export class MappedHoles implements PendingWriteback {
 
   /** Call when no page of the `nr` inodes from `ino` on can be dirtied without a READ. */
   forget(ino: number, nr = 1): void {
-    for (let at = ino; at < ino + nr && this.holes.size > 0; at++) {
+    for (let at = ino; at < ino + nr && this.holes.size + this.pastQuota.size > 0; at++) {
       this.blocks -= this.holes.get(at)?.blocks ?? 0;
       this.holes.delete(at);
+      this.pastQuota.delete(at);
     }
   }
 
@@ -252,6 +279,7 @@ export class MappedHoles implements PendingWriteback {
     await withTimeout(clock, WRITEBACK_TIMEOUT_MS, this.writingBack);
 
     await gate.refill().catch(failed);
+    this.hasRefillFailed = gate.writebackBlocksMax === 0;
 
     const largestFirst = [...this.holes].sort(([, a], [, b]) => b.blocks - a.blocks);
     for (const [ino] of largestFirst) {

@@ -17,7 +17,7 @@
  * have no rules. Source: quota.md 2 to 4.
  */
 import {
-  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal, SQ_NS_GID,
+  FORMAT_VERSION_FEAT_QUOTA, QUOTA_RULE_TYPE, QUOTA_ZONE, QuotaRuleVal, SQ_NS_GID, SQ_OP_DATA,
 } from '../core/format.js';
 import type { Items, LockPtr, WideKey } from '../core/items.js';
 import { ABSENT } from '../core/items.js';
@@ -103,6 +103,15 @@ export class Quotas {
    */
   check(op: Op, quotaOp: number, inode: InodeRec): void {
     if (this.isExceeded(op, quotaOp, inode)) throw errnoError('EDQUOT');
+  }
+
+  /**
+   * Whether mmap writeback may allocate blocks. A lock that is being revoked waits for its
+   * writeback, so that does not wait for the QUOTA lock in turn. @throws Wait, EIO
+   */
+  allowsWriteback(op: Op, inode: InodeRec): boolean {
+    if (op.duringDrain === true && this.rules === null) return true;
+    return !this.isExceeded(op, SQ_OP_DATA, inode);
   }
 
   /**

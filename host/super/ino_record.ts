@@ -14,7 +14,7 @@ import { constants } from 'node:fs';
 import * as fs from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import type { SuperBlock } from '../core/format.js';
-import { COUNTER_MAX } from '../core/load_gap.js';
+import { COUNTER_MAX, LOAD_GAP } from '../core/load_gap.js';
 import { cloneIdOf } from '../disk/clone_id.js';
 import { runRoot } from '../env/os/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -26,10 +26,15 @@ const MARGIN = 2 ** 24;
 /** A record of constant length is replaced by one atomic write. */
 const DIGITS = 16;
 
-function pathOf(sb: SuperBlock): string {
+/**
+ * The numbers after a load have a record of their own. A volume that returns to its state before
+ * the load must not follow that jump.
+ */
+function pathOf(sb: SuperBlock, ino: number): string {
   const dir = process.env['SCOUTFS_RUN_DIR'] === undefined ? RECORD_DIR
     : join(runRoot(), '.inodes');
-  return join(dir, `${Buffer.from(sb.uuid).toString('hex')}.${cloneIdOf(sb)}`);
+  const uuid = Buffer.from(sb.uuid).toString('hex');
+  return join(dir, `${uuid}.${cloneIdOf(sb)}.${Math.floor(ino / LOAD_GAP)}`);
 }
 
 function parse(text: string): number {
@@ -43,14 +48,14 @@ async function syncDirectory(path: string): Promise<void> {
 }
 
 export class InoRecord {
-  private readonly path: string;
+  private path: string;
   private seenIno = 0;
   /** They run one after the other. It never rejects. */
   private writes = Promise.resolve();
   private hasWarned = false;
 
-  constructor(sb: SuperBlock, private readonly log: Log) {
-    this.path = pathOf(sb);
+  constructor(private readonly sb: SuperBlock, private readonly log: Log) {
+    this.path = pathOf(sb, sb.nextIno);
   }
 
   /**
@@ -84,6 +89,7 @@ export class InoRecord {
   }
 
   private async store(nextIno: number): Promise<void> {
+    this.path = pathOf(this.sb, nextIno);
     const dir = dirname(this.path);
     const created = await fs.mkdir(dir, { recursive: true });
     // The daemon's umask must not hide the health records beside it.

@@ -105,6 +105,19 @@ os.chown('${file}', 4001, 0)
 store(pages, 65536, len(pages))`, 'SIGBUS');
   t.ok(beforeLimit <= 4 * MIB, `the quota has stopped the writer: ${beforeLimit} bytes`);
 
+  const { ended } = await python(`
+pages = mapping('${file}', 1 << 20)
+store(pages, 0, 4096)
+os.chown('${file}', 4001, 0)
+pages.flush()
+with open('${file}', 'rb') as reader: reader.read()
+store(pages, 1 << 19, 1 << 20)
+try: pages.flush()
+except OSError as e: os.kill(os.getpid(), 15 if e.errno == 122 else 9)`);
+  t.strictSame([ended, await keptBytes(b.p('file'))], ['SIGTERM', 4096],
+    'pages that a reader has cached over quota get no blocks, and msync fails with EDQUOT');
+  fs.rmSync(file);
+
   await t.test('the loss through a mapping that is older than retention is reported', async (t) => {
     const findings = async (): Promise<unknown[]> => {
       const { out } = await a.scoutfs('doctor', '--json', a.mnt);

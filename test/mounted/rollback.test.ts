@@ -104,5 +104,13 @@ t.test('after a rollback of both devices, no new file gets an old handle', { ski
 
     cp --sparse=always meta data /scratch
     third=$(new_ino third)
-    (( third > second && third < 2 ** 32 ))`);
+    (( third > second && third < 2 ** 32 )); scoutfs umount $DIR
+
+    # The jump of a repair is not followed after a return to the snapshots.
+    cp --sparse=always meta /scratch; scoutfs repair --accept-rollback /dev/meta /dev/data || true
+    jumped=$(new_ino jumped); scoutfs umount $DIR
+    (( jumped > 2 ** 36 ))
+    cp --sparse=always meta data /scratch
+    fourth=$(new_ino fourth)
+    (( fourth > third && fourth < 2 ** 32 ))`);
 });

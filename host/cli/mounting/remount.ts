@@ -34,8 +34,10 @@ export function isRemount(options: string): boolean {
 
 async function ignoredOptions(ident: string, path: string, wanted: MountOptions):
 Promise<string[]> {
-  const { noStage, capacity, idmap } = wanted;
-  if (noStage !== true && capacity === undefined && idmap !== 1) return [];
+  const { noStage, capacity, idmap, clusterKeyPath } = wanted;
+  if (noStage !== true && capacity === undefined && idmap !== 1 && clusterKeyPath === null) {
+    return [];
+  }
   const shown = (await readControl(controlDirOf(ident), ['options']))?.get('options');
   if (shown === undefined) return [];
 
@@ -49,6 +51,12 @@ Promise<string[]> {
   }
   if (idmap === 1 && !splitOptions(shown).includes('idmap=1')) {
     warn('still refuses idmapped mounts', 'idmap=1');
+  }
+  const hasKeyFile = splitOptions(shown).map(splitElement)
+    .some(({ name, value }) => name === 'cluster_key' && value !== 'none');
+  if (clusterKeyPath !== null && !hasKeyFile) {
+    warnings.push(`${path} still has no cluster key file: unmount on all hosts, then mount with ` +
+      'cluster_key');
   }
   return warnings;
 }
@@ -81,10 +89,5 @@ export async function remount(clock: Clock, source: string, path: string, option
   }
   const warnings = !wanted.readOnly || await commitAll(dir, null, clock) === 'done' ? []
     : [`${path} is read-only, but not everything could be committed: see the daemon's log`];
-  warnings.push(...await ignoredOptions(m.ident, path, wanted));
-  if (wanted.clusterKeyPath === null) return warnings;
-  const files = await readControl(controlDirOf(m.ident), ['cluster_key']);
-  return files === null || files.get('cluster_key')?.startsWith('key ') === true ? warnings
-    : [...warnings,
-      `${path} still has no cluster key: unmount on all hosts, then mount with cluster_key`];
+  return [...warnings, ...await ignoredOptions(m.ident, path, wanted)];
 }

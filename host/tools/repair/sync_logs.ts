@@ -12,6 +12,7 @@
  */
 import { FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
+import { cloneIdOf } from '../../disk/clone_id.js';
 import { firstRecords, netChanges, recordsBeforeData } from '../../disk/sync_log/changes.js';
 import type { SyncLogChanges } from '../../disk/sync_log/changes.js';
 import { dataMismatch, readDataStamp } from '../../disk/sync_log/data_stamp.js';
@@ -104,6 +105,8 @@ export class SyncLogs {
   private lateInos = new Set<number>();
   /** Why the data device may be newer than the logs. */
   private mismatch: string | null = null;
+  /** The data stamp is of another copy, or unreadable. The records may then still be current. */
+  private isStampInconclusive = false;
   private view: ReplayedView | null = null;
 
   constructor(private readonly trees: Trees, private readonly o: SyncLogOptions) {}
@@ -149,12 +152,14 @@ export class SyncLogs {
       + 'can have newer data, or that of other files. The repair cannot list them.');
   }
 
-  private findMismatch(logs: readonly FoundLog[]): Promise<string | null> {
+  private async findMismatch(logs: readonly FoundLog[]): Promise<string | null> {
     const { trees, o } = this;
     // Without the super block, the last transaction gives the volume's seq.
     const seq = Math.max(trees.sb.seq, ...trees.logs.map(({ lt }) => lt.getTransSeq),
       ...logs.map(({ location }) => location.id.transSeq));
     const sb = o.valid ?? { ...trees.sb, seq };
+    this.isStampInconclusive = await readDataStamp(o.data.device, sb.hdr.fsid)
+      .then((stamp) => stamp !== null && stamp.cloneId !== cloneIdOf(sb), () => true);
     return dataMismatch(o.data.device, sb.hdr.fsid, () => Promise.resolve(sb));
   }
 
@@ -249,7 +254,8 @@ export class SyncLogs {
   }
 
   private discard(message: string, isMismatch = false): Map<Id, Version> {
-    if (!this.o.mayDiscard && !(isMismatch && this.o.discardsOutdated)) {
+    const isOutdated = isMismatch && !this.isStampInconclusive;
+    if (!this.o.mayDiscard && !(isOutdated && this.o.discardsOutdated)) {
       const alternative = !isMismatch ? ''
         : '; if both devices were copied at the same moment, use --replay-sync-log';
       throw refusal('SYNC_LOG_LOSS', `${this.trees.meta.path}: ${message}; to continue without the `
