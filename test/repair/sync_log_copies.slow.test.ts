@@ -119,6 +119,7 @@ for (const hasStamp of [true, false]) {
     await s.clone(v.meta);
     await t.rejects(mountAndRead(v), OUTDATED);
     await t.rejects(repair(v), /--replay-sync-log/);
+    await t.rejects(repair(v, { rollback: 'defer' }), /--replay-sync-log/, 'recover too');
     t.equal((await repair(v, { replaysSyncLog: true })).status, 'repaired');
     t.equal(await mountAndRead(v), 'ka');
   });

@@ -105,7 +105,7 @@ export class SyncLogs {
   private lateInos = new Set<number>();
   /** Why the data device may be newer than the logs. */
   private mismatch: string | null = null;
-  /** The data stamp is of another copy, or unreadable. The records may then still be current. */
+  /** The data stamp is missing, unreadable or of another copy, so the records may be current. */
   private isStampInconclusive = false;
   private view: ReplayedView | null = null;
 
@@ -159,7 +159,7 @@ export class SyncLogs {
       ...logs.map(({ location }) => location.id.transSeq));
     const sb = o.valid ?? { ...trees.sb, seq };
     this.isStampInconclusive = await readDataStamp(o.data.device, sb.hdr.fsid)
-      .then((stamp) => stamp !== null && stamp.cloneId !== cloneIdOf(sb), () => true);
+      .then((stamp) => stamp?.cloneId !== cloneIdOf(sb), () => true);
     return dataMismatch(o.data.device, sb.hdr.fsid, () => Promise.resolve(sb));
   }
 
