@@ -244,7 +244,7 @@ function fish(commands: readonly CommandSpec[]): string {
   return `${COMPLETION_MARK}
 
 function __scoutfs_mounts
-  printf '%b\\n' (string replace -rf '^\\S+ (\\S+) fuse\\.scoutfs .*' '$1' </proc/mounts)
+  printf '%b\\n' (string replace -rf '^\\S+ (\\S+) fuse(?:blk)?\\.scoutfs .*' '$1' </proc/mounts)
 end
 
 complete -c scoutfs -f

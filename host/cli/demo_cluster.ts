@@ -14,6 +14,7 @@ import { startDemoArchive } from './demo_archive.js';
 import { programCommand } from './demo_command.js';
 import { demoKeyOption } from './demo_key.js';
 import { DemoSession } from './demo_session.js';
+import { demoSyncOption } from './demo_sync.js';
 import { mountVolume } from './mounting/mount_volume.js';
 
 export const NODES_MAX = 15;
@@ -54,19 +55,19 @@ class DemoCluster {
 
   /** Mounts in parallel, because each mount waits for a majority. @throws the first failure */
   private async start(): Promise<void> {
-    const key = await demoKeyOption(this.io, this.baseDir);
-    const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n, key)));
+    const shared = [await demoKeyOption(this.io, this.baseDir), await demoSyncOption(), OPTIONS];
+    const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n, shared)));
     if (this.session.isInterrupted) return;
 
     for (const s of started) if (s.status === 'rejected') throw s.reason;
   }
 
-  private async mount(n: DemoNode, keyOption: string): Promise<void> {
+  private async mount(n: DemoNode, shared: readonly string[]): Promise<void> {
     fs.mkdirSync(n.dir, { recursive: true });
     await mountVolume(this.io.env.clock, {
       dataDevice: join(this.baseDir, 'data.img'), dir: n.dir,
       options: [joinElement('metadev_path', join(this.baseDir, 'meta.img')),
-        `quorum_slot_nr=${n.nr}`, keyOption, OPTIONS].join(),
+        `quorum_slot_nr=${n.nr}`, ...shared].join(),
       foreground: false, logPath: join(this.baseDir, `node${n.nr}.log`), logLevel: 'info',
     });
   }

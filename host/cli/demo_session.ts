@@ -124,8 +124,10 @@ export class DemoSession {
     const agents = stopAgents(this.clock, mounts.flatMap(agentsOf));
     await Promise.all(alive.map(async (m) => {
       // Unmount lazily, so that a process's working directory cannot keep the mount busy.
-      await unmountFuse(m.mountPoint, true).catch(() => undefined);
+      const unmounted = unmountFuse(m.mountPoint, true).catch(() => undefined);
       if (!await this.hasLeft(m, before)) await this.force(m);
+      // Only now, because it waits for the commit of a node that may hang.
+      await unmounted;
     }));
     await agents;
     for (const m of mounts) await detachControl(controlDirOf(m.ident));

@@ -115,7 +115,7 @@ const FILES: readonly Entry[] = [
   ['/sbin/mount.scoutfs, /sbin/mount.fuse.scoutfs', 'Helpers for mount(8), from install-helpers'],
   ['/sbin/umount.fuse.scoutfs, /sbin/umount.fuse', 'Helpers for umount(8), from install-helpers. ' +
     'Without them umount(8) returns before the final commit'],
-  ['/sbin/*mount.fuseblk*', 'The same helpers, for mounts with the option syncfs'],
+  ['/sbin/*mount.fuseblk*', 'The same helpers, for mounts without the option nosyncfs'],
 ];
 
 /** A test runs these in order. */
@@ -139,7 +139,7 @@ export const MAN_EXAMPLES: readonly { title: string; commands: readonly string[]
 ];
 
 const TAIL = `.SH NOTES
-fsync(2) and sync(2) make changes durable; syncfs(2) needs the option syncfs.
+fsync(2), sync(2), syncfs(2) and umount(2) make changes durable.
 docs/limits.md in the package lists all differences from a local file system, and
 docs/space.md the required device sizes.
 .SH SEE ALSO

@@ -203,7 +203,8 @@ export class ControlFs implements VfsOps {
     const { sec, nsec } = this.made;
     const isDir = node.children !== null;
     Object.assign(attr, {
-      ino: node.ino, size: 0, blocks: 0, uid: 0, gid: 0, rdev: 0, blksize: WRITTEN_BYTES_MAX,
+      ino: node.ino, size: node.file?.sizeBytes ?? 0, blocks: 0, uid: 0, gid: 0, rdev: 0,
+      blksize: WRITTEN_BYTES_MAX,
       atimeSec: sec, atimeNsec: nsec, mtimeSec: sec, mtimeNsec: nsec, ctimeSec: sec,
       ctimeNsec: nsec, crtimeSec: sec, crtimeNsec: nsec,
       nlink: isDir ? 2 : 1,

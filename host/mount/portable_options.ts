@@ -13,7 +13,7 @@ export const SETUP_OPTIONS = [`capacity=${AMPLE_CAPACITY}`, 'data_wait=hard', 's
 
 /** They name a device, slot, file or network of one host, or the role of one mount. */
 const HOST_OPTIONS = new Set(['metadev_path', 'meta_reuse', 'quorum_slot_nr', 'cluster_key',
-  'peer_networks', 'metrics_file', 'ro', 'rw', 'norecovery', 'nostage', '_netdev']);
+  'peer_networks', 'metrics_file', 'ro', 'rw', 'norecovery', 'nostage', 'nosyncfs', '_netdev']);
 
 /** SELinux contexts and the options of fstab and systemd are in none of these tables. */
 const PORTABLE_NAMES = new Set([...NUMBER_OPTIONS, ...TEXT_OPTIONS, ...FLAG_OPTIONS]

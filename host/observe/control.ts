@@ -24,6 +24,8 @@ export interface ControlFile {
   write?(text: string, pid?: number): void | Promise<void>;
   /** The size limit of one write, if not that of sysfs. */
   bytesMax?: number;
+  /** The size that stat(2) reports, if not 0. */
+  sizeBytes?: number;
   /** Has write permission bits although it is read-only, like some of upstream's files. */
   looksWritable?: boolean;
   /** For a file with state per writer: what serves one open file instead. */

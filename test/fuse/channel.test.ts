@@ -92,6 +92,21 @@ const mkdir = (device: SimDevice, unique: number, name: string): void => {
   device.request(OP.MKDIR, unique, 1, body(0o755, 0, name));
 };
 
+t.test('the reply to DESTROY waits for the commit', async (t) => {
+  const commit = Promise.withResolvers<undefined>();
+  const { device } = simulate(new MemFs(), { destroy: () => commit.promise });
+  init(device, 47);
+  await tick();
+  device.replies.length = 0;
+
+  device.request(OP.DESTROY, 4, 0, body());
+  await tick();
+  t.equal(device.replies.length, 0);
+  commit.resolve(undefined);
+  await tick();
+  t.equal(device.answer().error, 0);
+});
+
 t.test('SYNCFS is requested, and its reply waits for the commit', async (t) => {
   let fail = (): void => undefined;
   const { device, session } = simulate(new MemFs(), {

@@ -58,12 +58,12 @@ t.test('other handles of the file stay direct, and sync each WRITE', async (t) =
 t.test('cached pages need the WRITE lock only while the server has a writable handle', async (t) => {
   const f = await served('6.12.0');
   await f.open(NFSD, O_RDONLY);
-  t.notOk(f.session.mayHaveDirtyPages);
+  t.not(f.session.handlesOf(f.ino), 'rdwr');
 
   const { fh } = await f.open(NFSD, O_WRONLY);
   await f.send(0, OP.RELEASE, f.ino, 0n, O_WRONLY, 0, 0n)(0);
-  t.ok(f.session.mayHaveDirtyPages, 'after the close of another handle');
+  t.equal(f.session.handlesOf(f.ino), 'rdwr', 'after the close of another handle');
 
   await f.send(0, OP.RELEASE, f.ino, fh, O_WRONLY, 0, 0n)(0);
-  t.notOk(f.session.mayHaveDirtyPages);
+  t.not(f.session.handlesOf(f.ino), 'rdwr');
 });

@@ -50,8 +50,7 @@ export class PrivateHost {
     mkdirSync(sbin);
     const r = this.sh(SETUP, sbin, process.execPath, ...Object.entries(bin)
       .filter(([name]) => /^u?mount\./.test(name))
-      .flatMap(([name, path]) =>
-        [name, name.replace('.fuse.', '.fuseblk.')].flatMap((n) => [n, join(repoDir, path)])));
+      .flatMap(([name, path]) => [name, join(repoDir, path)]));
     if (r.status !== 0) throw new Error(`no private /sbin: ${r.err}`);
 
     this.sandboxed = spawn('nsenter', ['-t', String(this.holderPid), '-m',

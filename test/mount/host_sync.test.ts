@@ -1,126 +1,142 @@
-/** The time limit of sync(2) and syncfs(2), and the replacement of an aborted connection. */
+/** The dirty page that stands in for SYNCFS, and which mounts get a loop device. */
 import t from 'tap';
-import type { SyncHandlers } from '../../host/env/fuse/sync_connection.js';
+import type { SyncHelper } from '../../host/env/fuse/sync_helper.js';
 import { OP, WRITE_CACHE } from '../../host/fuse/protocol.js';
 import { Wait } from '../../host/mount/op.js';
+import { ControlTree } from '../../host/observe/control.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
-import { HostSync, NOT_REQUESTED, SYNC_WAIT_MAX_MS } from '../../host/super/host_sync.js';
+import type { HostSyncDeps } from '../../host/super/host_sync.js';
+import { HostSync } from '../../host/super/host_sync.js';
+import { SYNC_PAGE_FILE } from '../../host/super/sync_page.js';
 import { O_WRONLY, simSession } from '../fuse/simsession.js';
 import { SimClock } from '../lib/simclock.js';
 
+const DEVICE = '/dev/loop1';
+const HOUR_MS = 3_600_000;
+
+/** A kernel before Linux 6.18. */
 class Rig {
   readonly clock = new SimClock();
+  readonly tree = new ControlTree();
   readonly logged: string[] = [];
-  readonly opened: SyncHandlers[] = [];
-  /** The commits that have not finished. */
-  readonly commits: (() => void)[] = [];
-  closed = 0;
+  readonly hostSync: HostSync;
   hasLoop = true;
-  writeBack = (): Promise<void> => Promise.resolve();
-  readonly hostSync = new HostSync({
-    clock: this.clock, log: makeLog('info', (level, text) => this.logged.push(`${level} ${text}`)),
-    open: (_timeoutSec, handlers) => {
-      if (!this.hasLoop) return Promise.reject(errnoError('ENOENT', 'no loop device'));
-      return Promise.resolve({
-        via: `loop${this.opened.push(handlers)}`,
-        close: () => Promise.resolve().then(() => { this.closed++; }),
-      });
-    },
-    writeBack: () => this.writeBack(),
-    commit: () => new Promise((done) => { this.commits.push(done); }),
-  });
+  isDirty = false;
+  starts = 0;
+  commits = 0;
+  commit = (): Promise<void> => Promise.resolve();
+  killHelper = (): void => undefined;
 
-  async start(): Promise<this> {
-    this.hostSync.start();
-    await this.hostSync.mounted(NOT_REQUESTED);
+  constructor(deps: Partial<HostSyncDeps> = {}) {
+    this.hostSync = new HostSync({
+      clock: this.clock, tree: this.tree,
+      log: makeLog('info', (level, text) => this.logged.push(`${level} ${text}`)),
+      isWanted: true, isRequired: true, hasFuseblkSyncfs: false,
+      checkMayMount: () => undefined,
+      attachEmptyLoop: () => Promise.reject(new Error('only from Linux 6.18')),
+      startHelper: () => this.startHelper(),
+      commit: () => {
+        this.commits++;
+        return this.commit();
+      },
+      ...deps,
+    });
+  }
+
+  async mount(): Promise<this> {
+    await this.hostSync.mounted(await this.hostSync.attach());
     return this;
   }
 
-  /** How long a sync(2) takes if no commit finishes. */
-  async syncMs(): Promise<number> {
-    const startMs = this.clock.monotonicMs();
-    await this.clock.until(this.opened.at(-1)?.sync() ?? Promise.reject(new Error('not open')));
-    return this.clock.monotonicMs() - startMs;
+  /** What sync(2) does to the loop device. */
+  async writeBack(): Promise<void> {
+    if (!this.isDirty) return;
+    this.isDirty = false;
+    await this.tree.write(SYNC_PAGE_FILE, '');
+  }
+
+  private startHelper(): Promise<SyncHelper> {
+    if (!this.hasLoop) return Promise.reject(errnoError('ENOENT', 'no loop device'));
+    const { promise: exited, resolve } = Promise.withResolvers<undefined>();
+    this.starts++;
+    this.killHelper = () => { resolve(undefined); };
+
+    return Promise.resolve({
+      device: DEVICE, exited, kill: this.killHelper,
+      flush: () => this.writeBack(),
+      dirty: async () => {
+        await Promise.resolve();
+        if (this.isDirty) throw new Error('a caller may have locked the dirty page');
+        this.isDirty = true;
+      },
+    });
   }
 }
 
-t.test('sync(2) commits although the writeback has failed', async (tt) => {
-  const rig = await new Rig().start();
-  rig.writeBack = () => Promise.reject(errnoError('ENOENT', 'cannot run sync'));
-  await rig.syncMs();
-  tt.equal(rig.commits.length, 1);
-  tt.match(rig.logged[0], /^error .*mmap.*cannot run sync/);
+t.test('a call waits for a commit that begins after it, however long that takes', async (tt) => {
+  const rig = await new Rig().mount();
+  const slow = Promise.withResolvers<undefined>();
+  rig.commit = () => {
+    tt.ok(rig.isDirty, 'a call that begins during this commit causes another');
+    return slow.promise;
+  };
+
+  let hasReturned = false;
+  const sync = rig.writeBack().then(() => { hasReturned = true; });
+  await rig.clock.advance(HOUR_MS);
+  tt.notOk(hasReturned);
+
+  slow.resolve(undefined);
+  await sync;
+  await rig.writeBack();
+  tt.equal(rig.commits, 2);
 });
 
-t.test('a mount without a server delays only the first caller', async (tt) => {
-  const rig = await new Rig().start();
-  tt.equal(await rig.syncMs(), SYNC_WAIT_MAX_MS);
-  tt.equal(await rig.syncMs(), 0);
-  await tt.rejects(rig.hostSync.syncfs(), /overdue/);
-  tt.equal(rig.logged.length, 1);
-  tt.match(rig.logged[0], /^error no commit within 60 s: sync\(2\) returns although/);
-
-  rig.commits.shift()?.();
-  await rig.clock.advance(1);
-  const syncfs = rig.hostSync.syncfs();
-  await rig.clock.advance(SYNC_WAIT_MAX_MS - 1);
-  rig.commits.shift()?.();
-  await tt.resolves(syncfs, 'callers wait again once the commit has finished');
-  await rig.clock.advance(SYNC_WAIT_MAX_MS);
-  tt.equal(rig.logged.length, 1);
+t.test('a failed commit fails the write, and later calls commit', async (tt) => {
+  const rig = await new Rig().mount();
+  rig.commit = () => Promise.reject(errnoError('EIO'));
+  await tt.rejects(rig.writeBack(), { code: 'EIO' });
+  tt.ok(rig.isDirty);
 });
 
-t.test('an aborted connection is replaced', async (tt) => {
-  const rig = await new Rig().start();
-  rig.opened[0]?.ended();
-  await rig.clock.advance(1000);
-  tt.match(rig.logged, [/^warn the connection for sync\(2\) was aborted/]);
-  tt.match(rig.hostSync.text(), /^sync yes: through loop2\n/);
-
+t.test('a helper that exits is replaced, until that works', async (tt) => {
+  const rig = await new Rig().mount();
   rig.hasLoop = false;
-  rig.opened[1]?.ended();
-  await rig.clock.advance(1000);
-  tt.equal(rig.hostSync.text(), `sync no: no loop device\nsyncfs no: ${NOT_REQUESTED}\n`);
-  tt.match(rig.logged.at(-1), /sync\(2\) does not commit this mount.*: no loop device$/);
-  await rig.hostSync.stop();
-  tt.equal(rig.closed, 2);
-});
-
-for (const when of ['at the start', 'after an abort']) {
-  t.test(`a connection that fails ${when} is retried until it works`, async (tt) => {
-    const rig = new Rig();
-    rig.hasLoop = when !== 'at the start';
-    await rig.start();
-    rig.hasLoop = false;
-    rig.opened[0]?.ended();
-    await rig.clock.advance(3_600_000);
-    tt.equal(rig.logged.filter((line) => line.startsWith('warn sync(2) does not')).length, 1);
-
-    rig.hasLoop = true;
-    await rig.clock.advance(30_000);
-    tt.match(rig.hostSync.text(), /^sync yes/);
-    await rig.syncMs();
-    tt.equal(rig.commits.length, 1);
-  });
-}
-
-t.test('nothing is opened after the stop', async (tt) => {
-  const rig = await new Rig().start();
-  rig.opened[0]?.ended();
-  await rig.clock.until(rig.hostSync.stop());
+  rig.killHelper();
   await rig.clock.advance(60_000);
-  tt.strictSame([rig.opened.length, rig.closed], [1, 1]);
+  tt.equal(rig.hostSync.text(false), 'sync no: no loop device\nsyncfs no: no loop device\n');
+  tt.equal(rig.logged.length, 2);
+
+  rig.hasLoop = true;
+  await rig.clock.advance(1000);
+  tt.equal(rig.hostSync.text(false), `sync yes: through ${DEVICE}\nsyncfs yes\n`);
+  tt.ok(rig.isDirty);
+
+  await rig.clock.until(rig.hostSync.stop());
+  await rig.clock.advance(HOUR_MS);
+  await rig.writeBack();
+  tt.strictSame([rig.starts, rig.isDirty], [2, false], 'nothing starts after the stop');
 });
 
-t.test('the log says whether the option syncfs works', async (tt) => {
-  const rig = await new Rig().start();
-  await rig.hostSync.mounted('it needs Linux 6.18');
-  await rig.hostSync.mounted(null);
-  tt.strictSame(rig.logged, [
-    'warn syncfs(2) does not commit; the option syncfs has no effect: it needs Linux 6.18',
-    'info syncfs(2) commits; if this daemon is stopped, sync(2) waits until it continues',
-  ]);
+t.test('without a loop device', async (tt) => {
+  const without = (deps: Partial<HostSyncDeps>): Rig =>
+    Object.assign(new Rig(deps), { hasLoop: false });
+  await tt.rejects(without({}).mount(), /no loop device;.*option nosyncfs/);
+  tt.equal(await without({ isRequired: false }).hostSync.attach(), null);
+  tt.match((await without({ isWanted: false }).mount()).hostSync.text(false), /^sync no:.*nosync/);
+  await tt.resolves(without({}).hostSync.takeOver(null, false), 'a restart does not fail');
+});
+
+t.test('after a restart', async (tt) => {
+  for (const [device, syncfs] of [[DEVICE, /^syncfs yes$/m], [null, /^syncfs no: /m]] as const) {
+    const rig = new Rig();
+    rig.isDirty = device !== null;
+    await rig.hostSync.takeOver(device, false);
+    tt.ok(rig.isDirty);
+    tt.match(rig.hostSync.text(false), /^sync yes/);
+    tt.match(rig.hostSync.text(false), syncfs);
+  }
 });
 
 t.test('sync(2) waits for the writeback of pages, but not for write(2) calls', async (tt) => {

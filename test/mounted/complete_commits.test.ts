@@ -5,14 +5,11 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { hasFuseblkSyncfs } from '../../host/env/fuse/sync_connection.js';
 import { skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { volumeOnHost } from '../lib/sbin.js';
 
 const skip = skipWithoutFuse() || skipWithout('python3');
 const TWO_MOUNTS_META_BYTES = 12 * 2 ** 30;
-const noSyncfs = (!fs.existsSync('/dev/loop-control') && 'no loop devices')
-  || (!hasFuseblkSyncfs() && 'no SYNCFS for fuseblk');
 
 /** Removes a file in one way, syncs at once, and prints how often its space was not free then. */
 const REMOVE_AND_SYNC = `import ctypes, os, sys
@@ -42,13 +39,12 @@ t.test('a sync frees the space of removed files', { skip }, async (tt) => {
   const other = join(rig.dir, 'other');
   fs.mkdirSync(other);
   host.mount();
-  host.must('mount -t scoutfs -o "$1" "$2" "$3"', `metadev_path=${rig.meta},syncfs`, rig.data,
-    other);
+  host.must('mount -t scoutfs -o "$1" "$2" "$3"', `metadev_path=${rig.meta}`, rig.data, other);
   const late = (form: string): string =>
     host.must('python3 -c "$@"', REMOVE_AND_SYNC, other, rig.mnt, form);
-  for (const form of ['closed', 'open', 'replaced', 'linked']) tt.equal(late(form), '0\n', form);
-  if (noSyncfs !== false) tt.pass('cached by the other mount', { skip: noSyncfs });
-  else tt.equal(late('cached'), '0\n', 'cached by the other mount');
+  for (const form of ['closed', 'open', 'replaced', 'linked', 'cached']) {
+    tt.equal(late(form), '0\n', form);
+  }
   host.must('umount "$1" "$2"', other, rig.mnt);
   tt.strictSame(rig.check(), []);
 });

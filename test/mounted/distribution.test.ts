@@ -21,7 +21,8 @@ const UNCOMPRESSED = 'uses-no-compression-for-control-tarball,uses-no-compressio
 /** $0 is the tree, $1 the script. */
 const ENTER = `set -e; mount --bind "$0" "$0"; cd "$0"; mkdir -p .old
 for d in dev run tmp; do mount -t tmpfs none $d; done
-cp -a /dev/{null,zero,urandom,fuse} dev; ln -s /proc/self/fd dev/fd
+cp -a /dev/{null,zero,urandom,fuse,loop-control} dev; ln -s /proc/self/fd dev/fd
+for n in {0..127}; do mknod dev/loop$n b 7 $n; done
 mount -t proc none proc; mount -t sysfs -o ro none sys; ip link set lo up
 pivot_root . .old; umount -i -l /.old; cd /root
 exec bash -eux -o pipefail -c "$1"`;

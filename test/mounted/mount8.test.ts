@@ -23,16 +23,16 @@ t.test('umount commits all changes', { skip }, async (tt) => {
     ['as systemd does', 'umount -c "$1"'],
     ['lazily', 'umount -l "$1"'],
     ['from within the parent', 'cd "$1/.." && umount mnt'],
-    ['by the device', 'umount "$2"'],
+    ['by its source', 'umount "$(findmnt -nvo SOURCE "$1")"'],
     // A mount point itself cannot be renamed, what is above it can.
-    ['after a rename above it', 'mv "$(dirname "$1")" "$3" && umount "$3/mnt"'],
+    ['after a rename above it', 'mv "$(dirname "$1")" "$2" && umount "$2/mnt"'],
   ];
   for (const [nr, [what, script]] of forms.entries()) {
     const dir = join(rig.dir, `up${nr}`, 'mnt');
     fs.mkdirSync(dir, { recursive: true });
     host.mount('', dir);
     host.must(`mkdir "$1/d${nr}" && cd "$1/d${nr}" && touch $(seq ${FILES})`, dir);
-    host.must(script, dir, rig.data, join(rig.dir, 'renamed'));
+    host.must(script, dir, join(rig.dir, 'renamed'));
     tt.equal(rig.daemonPid, 0, `${what}: the daemon has committed and gone`);
   }
   host.mount();
@@ -45,15 +45,17 @@ t.test('umount commits all changes', { skip }, async (tt) => {
 t.test('mounting again', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'again');
   host.mount();
-  tt.match(host.must('grep " $1 " /proc/self/mounts', rig.mnt), / fuse\.scoutfs /, 'the type');
+  tt.match(host.must('grep " $1 " /proc/self/mounts', rig.mnt), / fuseblk\.scoutfs /, 'the type');
   host.must('echo text >"$1/file"; umount -i "$1"', rig.mnt);
   host.mount();
   tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n', 'at once after umount -i');
 
   const leaving = rig.daemonPid;
   process.kill(leaving, 'SIGSTOP');
-  host.must('umount -i "$1"', rig.mnt);
-  const later = host.sh('(sleep 1; kill -CONT "$3") & mount -t scoutfs -o "$1" "$2" "$4"',
+  // umount(2) waits for the daemon.
+  host.must(`umount -i -c "$1" >/dev/null 2>&1 &
+    while grep -q " $1 " /proc/self/mounts; do sleep 0.1; done`, rig.mnt);
+  const later = host.sh('(sleep 3; kill -CONT "$3") & mount -t scoutfs -o "$1" "$2" "$4"',
     `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, String(leaving), rig.mnt);
   tt.match(later, { status: 0 }, 'while the daemon is leaving');
   tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n');

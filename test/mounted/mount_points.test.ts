@@ -31,7 +31,7 @@ t.test('mount, remount and unmount', { skip: skipWithoutFuse() }, async (t) => {
     t.equal(rig.daemonPid, 0, 'the daemon has exited');
 
     t.equal(sh('mount -t scoutfs -o "$options" "$data" "$dir"; cat "$dir/file"'), `${nr}\n`);
-    t.match(sh('grep -a " fuse.scoutfs " /proc/self/mounts | grep -aF "$1"'), /max_read=1048576/);
+    t.match(sh('grep -a " fuseblk.scoutfs " /proc/self/mounts | grep -aF "$1"'), /max_read=1048576/);
     t.match(sh('mount -o remount,ro "$dir"; touch "$dir/x" 2>&1 || true'), /Read-only/);
     // With a second mount, umount commits through the path and warns if it cannot.
     t.notMatch(sh('mount --bind "$dir" "$1/mnt"; umount "$dir" 2>&1'), /not everything/);

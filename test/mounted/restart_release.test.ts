@@ -4,18 +4,39 @@
  *
  * SCOUTFS_SAVE_STATE=FILE keeps the state of the last case, for test/fixtures/restart.
  */
+import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
+import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
 import { restartFaults, runsRelease, startUser } from '../lib/restarts.js';
+import { until } from '../lib/until.js';
 import { OLDEST_RELEASE, buildRelease, skipWithoutCommit } from '../release/build.js';
 
 const HOW = { skip: skipWithoutFuse() || skipWithoutCommit(OLDEST_RELEASE), timeout: 1_200_000 };
 const OPTIONS = ['capacity=1P', 'orphan_scan_delay_ms=7000'];
+
+/** The mount keeps the type `fuse`. blockdev(8) does to one device what sync(2) does to all. */
+async function checkSync(t: Test, node: ClusterNode): Promise<void> {
+  const loop = (): string => /^sync yes: through (.*)$/m.exec(node.show('debug/sync'))?.[1] ?? '';
+  const commits = (): string => node.show('counters/trans_commit_sync_fs');
+  await until(() => loop() !== '', 'the loop device');
+
+  for (const name of ['first', 'second']) {
+    const before = commits();
+    // A periodic commit can come first.
+    await until(() => {
+      fs.writeFileSync(node.p(name), name);
+      execFileSync('blockdev', ['--flushbufs', loop()]);
+      return commits() !== before;
+    }, `the ${name} sync(2) to commit`);
+  }
+  t.match(node.show('debug/sync'), /^syncfs no: /m);
+}
 
 /** @returns the state that the old daemon has passed on */
 async function upgrade(t: Test): Promise<string> {
@@ -44,6 +65,7 @@ async function upgrade(t: Test): Promise<string> {
   t.equal(node.show('cluster_key'), '', 'it ignores the stored key, as its peers would');
   for (const option of OPTIONS) t.match(node.show('options'), option);
   t.equal(await endHolder(), '');
+  await checkSync(t, node);
   t.equal(await endNfsWriter(), '');
 
   await node.umount();

@@ -50,7 +50,7 @@ E
     const path = join(rig.dir, name);
     return existsSync(path) ? readFileSync(path, 'utf8') : `no ${name}: ${output}`;
   };
-  tt.match(noted('shown'), / fuse\.scoutfs /);
+  tt.match(noted('shown'), / fuseblk\.scoutfs /);
   tt.match(noted('order'), /^Before=(?!.*\blocal-fs).*\bremote-fs\.target\b/, 'needs the network');
   tt.equal(noted('left'), '0\n', 'the daemon has ended before the network goes');
   rig.mount();

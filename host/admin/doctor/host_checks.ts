@@ -11,7 +11,7 @@ import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
-import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
+import { STARTING } from '../../super/host_sync.js';
 import { bytesText, shellWord } from '../../util/text.js';
 import { addrsText, isLoopback } from '../setup/members.js';
 import { daemonStatus, deviceFindings, hasFenceAgent } from './fence_devices.js';
@@ -24,7 +24,7 @@ const FEATURES: readonly [major: number, minor: number, without: string][] = [
   [6, 6, 'files opened read-write use the page cache, and statx returns no birth time'],
   [6, 12, 'idmap=1 has no effect'],
   [6, 16, 'kernel_cache=1 has no effect'],
-  [6, 18, 'kernel_inodes_max evicts all unused inodes at once, and syncfs(2) does not commit'],
+  [6, 18, 'kernel_inodes_max evicts all unused inodes at once'],
 ];
 const OLDEST: readonly [number, number] = [5, 13];
 const LEAST_AVAILABLE_BYTES = 256 * 1024 * 1024;
@@ -94,8 +94,8 @@ const sync: Check = {
     const isFuseblk = deviceOf(mount.connection?.minor ?? 0)[0] !== 0;
     if (stopped && isFuseblk) {
       return [problem('blocked', mount.mountPoint,
-        'every sync(2) on this host blocks while the daemon is ' +
-        'stopped, because the mount has the option syncfs', `kill -CONT ${mount.pid}`)];
+        'every sync(2) on this host blocks while the daemon is stopped',
+        `kill -CONT ${mount.pid}`)];
     }
     if (isSyncStarting(files)) return [];
     const noSync = whyNoCommit(files, 'sync');
@@ -104,11 +104,11 @@ const sync: Check = {
       return [warning('no_sync', mount.mountPoint,
         `sync(2) does not commit, so a crash after it loses up ` +
         `to 10 s of changes: ${noSync}`, 'provide what is missing (modprobe loop, or pass loop ' +
-        'devices to the container) and mount again; until then use sync -d FILE')];
+        'devices to the container) and mount again without nosyncfs; until then use ' +
+        'sync -d FILE')];
     }
-    return noSyncfs === undefined || noSyncfs === NOT_REQUESTED ? []
-      : [note('no_syncfs', mount.mountPoint,
-        `syncfs(2) does not commit; the option syncfs has no effect: ${noSyncfs}`)];
+    return noSyncfs === undefined ? [] : [note('no_syncfs', mount.mountPoint,
+      `syncfs(2) and umount(2) do not commit until the volume is mounted again: ${noSyncfs}`)];
   }),
 };
 
@@ -130,8 +130,8 @@ const helpers: Check = {
     const paths = ['mount.scoutfs', 'umount.fuse.scoutfs'].map((name) => `${SBIN}/${name}`);
     const missing = paths.filter((path) => !system.exists(path));
     if (missing.length > 0) {
-      const text = `not installed: ${missing.join(', ')}; umount(8) returns before everything ` +
-        'is committed, and mount(8) does not know the file system type';
+      const text = `not installed: ${missing.join(', ')}; umount(8) returns before the mount ` +
+        'has left its cluster, and mount(8) does not know the file system type';
       const finding = fstabEntries(system).length > 0 ? problem : note;
       return [finding('missing', '', text, 'scoutfs install-helpers')];
     }

@@ -25,6 +25,7 @@ import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { programCommand } from '../demo_command.js';
 import { demoKeyOption } from '../demo_key.js';
 import { DemoSession } from '../demo_session.js';
+import { demoSyncOption } from '../demo_sync.js';
 import { checkHost, checkPlatform, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
 
@@ -114,7 +115,8 @@ async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Prom
     const key = await demoKeyOption(io, baseDir);
     await mountVolume(io.env.clock, {
       dataDevice: join(baseDir, 'data.img'), dir,
-      options: `${joinElement('metadev_path', join(baseDir, 'meta.img'))},quorum_slot_nr=0,${key}`,
+      options: [joinElement('metadev_path', join(baseDir, 'meta.img')), 'quorum_slot_nr=0', key,
+        await demoSyncOption()].join(),
       foreground: false, logPath: join(baseDir, 'scoutfs.log'), logLevel: 'info',
     });
   }

@@ -162,8 +162,13 @@ async function mountKept(slotNr: number | null, metaDevice: string, dataDevice: 
   const opts = { source: kept.dataDevice, dir, subtype: 'scoutfs', readOnly: o.readOnly,
     extra: mountFlags(o),
     staging: kept.connection.isNested === true ? stagingDirOf(kept.ident) : undefined };
-  return await mountServed(opts, kept.pid, kept.connection)
-    ? { ident: kept.ident, warnings: [] } : null;
+  const { connection } = kept;
+  const isMounted = await mountServed(opts, kept.pid, connection).catch((e: unknown) => {
+    // It was only kept by an umount(2) that waited for the commit.
+    if (isHeld(connection)) throw e;
+    return false;
+  });
+  return isMounted ? { ident: kept.ident, warnings: [] } : null;
 }
 
 /** Starts the daemon and waits until it serves requests. @throws a one-line error */
@@ -185,9 +190,9 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   }
   const parsed = parseOptions(options);
   const { quorumSlotNr, metadevPath } = parsed;
-  await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.print);
   const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dataDevice, dir, parsed);
   if (kept !== null) return kept;
+  await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.print);
   // The daemon reopens its log from another working directory.
   const givenLog = r.logPath === null ? null : resolve(r.logPath);
   const logPath = givenLog ?? (r.foreground ? null : makeDefaultLog());

@@ -14,6 +14,7 @@ import { realMountPoint, remountFuse } from '../../env/fuse/mount.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { listed, usersOf } from '../../env/os/mount_users.js';
+import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, mountAt } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { MountOptions } from '../../mount/options.js';
@@ -61,6 +62,16 @@ Promise<string[]> {
   return warnings;
 }
 
+/** A read-only mount is not refused for lack of a loop device. @throws EOPNOTSUPP */
+async function checkCommits({ ident }: MountInfo, path: string): Promise<void> {
+  const files = await readControl(controlDirOf(ident), ['options', 'debug/sync']);
+  const why = /^sync no: (.*)/.exec(files?.get('debug/sync') ?? '')?.[1];
+  if (why === undefined || files?.get('options')?.includes('nosyncfs') === true) return;
+
+  throw errnoError('EOPNOTSUPP', `${path}: sync(2) would not commit: ${why}; unmount it and ` +
+    'mount it again, or accept that with the option nosyncfs');
+}
+
 /**
  * @returns warnings
  * @throws EINVAL when no volume is mounted there; EBUSY listing the writers; EROFS
@@ -77,9 +88,11 @@ export async function remount(clock: Clock, source: string, path: string, option
       'it was mounted, or norecovery is in effect; unmount it, make the device writable or ' +
       'repair the volume, and mount it again');
   }
+  const there = mountOn(dir);
+  if (!wanted.readOnly && wanted.syncfs && there?.isReadOnly === true) await checkCommits(m, path);
   if (fake) return [];
   try {
-    const flags = mountFlags(wanted, mountOn(dir)?.flags.includes('relatime'));
+    const flags = mountFlags(wanted, there?.flags.includes('relatime'));
     await remountFuse(source, dir, [wanted.readOnly ? 'ro' : 'rw', ...flags]);
   } catch (e) {
     const users = asScoutfsError(e).errno === 'EBUSY' && m.connection !== null

@@ -3,11 +3,11 @@
  *
  *   umount.fuse.scoutfs DIRECTORY [-flnrv] [-N NAMESPACE] [-t TYPE]
  *
- * It unmounts and waits for the final commit, so that unmounting makes data durable. If an absolute
+ * It unmounts and waits for the daemon to leave its cluster and release the devices. If an absolute
  * path is not in mount(8)'s own table, for example after a parent directory was renamed, umount(8)
  * sees only the type `fuse` and runs umount.fuse. We install that helper too. It passes foreign
  * mounts on to `umount -i`, which is what umount(8) would have done without it. Both helpers also
- * exist for the type `fuseblk`, which the mount option `syncfs` selects.
+ * exist for the type `fuseblk`, which is the default.
  *
  * Exit statuses are those of umount(8).
  */

@@ -89,11 +89,11 @@ export class UnmountWait {
   }
 
   /** Waits for `work`. @throws ETIMEDOUT after `cancel` was called */
-  async during<T>(work: Promise<T>, doing: string, cancel: () => void): Promise<T> {
+  async during<T>(work: Promise<T>, doing: () => string, cancel: () => void): Promise<T> {
     let isOver = false;
     const over = work.then(() => { isOver = true; }, () => { isOver = true; });
     try {
-      await this.until(() => isOver, () => doing, over);
+      await this.until(() => isOver, doing, over);
     } catch (e) {
       cancel();
       throw e;

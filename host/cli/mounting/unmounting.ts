@@ -102,9 +102,11 @@ Promise<'done' | 'failed' | 'no path'> {
 
 async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<void> {
   const hurry = new AbortController();
+  const doing = (): string => (mountOn(u.dir)?.minor === m.connection?.minor
+    ? 'the kernel has not released the mount' : `process ${m.pid} ${COMMITS}`);
   try {
-    await wait.during(unmountFuse(u.dir, u.lazy, u.abort, hurry.signal),
-      'the kernel has not released the mount', () => { hurry.abort(); });
+    await wait.during(unmountFuse(u.dir, u.lazy, u.abort, hurry.signal), doing,
+      () => { hurry.abort(); });
   } catch (e) {
     const err = asScoutfsError(e);
     const users = err.errno === 'EBUSY' && m.connection !== null
@@ -175,7 +177,8 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     mountTable().some((e) => e.type === 'overlay' && unescapePath(e.superOptions).includes(u.dir));
   const needsCommit = u.abort !== true && (others.length > 0 || users.length > 0 || hasOverlay);
   const commit = !needsCommit ? 'skipped' : await wait.during(
-    commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
+    commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), () => COMMITS,
+    () => undefined);
   // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
   if (u.lazy && needsCommit && commit !== 'done') {
     u.print(`${u.dir}: not everything could be committed before unmounting`);

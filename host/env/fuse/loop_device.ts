@@ -1,13 +1,14 @@
 /**
- * Empty loop devices for `fuseblk` mounts, which need a block device but never access it.
+ * Loop devices for `fuseblk` mounts, which need a block device but never access it.
  *
- * The device maps a range far past the end of its backing file, so its size is 0 and nothing can
- * read or write the file through it. It has the autoclear flag from the start: the kernel detaches
- * it when its last user is gone, even after SIGKILL. Source: loop(4).
+ * A device has the autoclear flag from the start: the kernel detaches it when its last user is
+ * gone, even after SIGKILL. Source: loop(4).
  */
 import * as fs from 'node:fs';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
+import { lazyBindings } from '../ffi.js';
+import { isInitialUserNamespace } from '../os/caps.js';
 import { syscall } from '../os/syscalls.js';
 
 const CONTROL = '/dev/loop-control';
@@ -15,15 +16,17 @@ const LOOP_CONFIGURE = 0x4c0a;
 const LOOP_CTL_GET_FREE = 0x4c82;
 const LO_FLAGS_AUTOCLEAR = 4;
 /** Size and field offsets of struct loop_config. */
-const CONFIG = { bytes: 304, fd: 0, offset: 32, flags: 60 } as const;
-const PAST_EOF = 2n ** 62n;
+const CONFIG = { bytes: 304, fd: 0, flags: 60 } as const;
+const MFD_CLOEXEC = 1;
 /** Other processes can take a free device first. */
 const ATTEMPTS_MAX = 64;
 
 const ioctl = syscall('int ioctl(int fd, ulong request, void *arg)');
+const memfdCreate = lazyBindings((ffi) => ffi.func('int memfd_create(const char *name, int f)'));
 
 export interface LoopDevice {
   readonly path: string;
+  readonly fd: number;
   /** Drops this process's reference; a mount has its own. */
   close(): Promise<void>;
 }
@@ -34,7 +37,7 @@ async function configure(path: string, config: Buffer): Promise<LoopDevice | nul
   try {
     const opened = device = await fs.promises.open(path, 'r+');
     await ioctl([opened.fd, LOOP_CONFIGURE, config]);
-    return { path, close: () => opened.close() };
+    return { path, fd: opened.fd, close: () => opened.close() };
   } catch (e) {
     await device?.close();
     // ENXIO: it is being detached.
@@ -44,13 +47,12 @@ async function configure(path: string, config: Buffer): Promise<LoopDevice | nul
 }
 
 /**
- * Attaches a free loop device to `backingFd`. It is read-only if that descriptor is.
+ * Attaches a free loop device to `backingFd`.
  * @throws an error that names the missing device
  */
-export async function attachEmptyLoop(backingFd: number): Promise<LoopDevice> {
+export async function attachLoop(backingFd: number): Promise<LoopDevice> {
   const config = Buffer.alloc(CONFIG.bytes);
   config.writeUInt32LE(backingFd, CONFIG.fd);
-  config.writeBigUInt64LE(PAST_EOF, CONFIG.offset);
   config.writeUInt32LE(LO_FLAGS_AUTOCLEAR, CONFIG.flags);
   let path = CONTROL;
   try {
@@ -65,4 +67,23 @@ export async function attachEmptyLoop(backingFd: number): Promise<LoopDevice> {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `no loop device (${path}: ${strerror(errno)})`);
   }
+}
+
+/**
+ * A device of size 0. Its backing file is in memory, so a dead mount keeps no real device busy.
+ * @throws as `attachLoop`
+ */
+export async function attachEmptyLoop(): Promise<LoopDevice> {
+  const backing = memfdCreate()?.('scoutfs', MFD_CLOEXEC) ?? -1;
+  if (backing < 0) throw errnoError('ENOSYS', 'memfd_create(2) cannot be called');
+  try {
+    return await attachLoop(backing);
+  } finally {
+    fs.closeSync(backing);
+  }
+}
+
+/** @throws EPERM if this process may not mount a block device */
+export function checkMayMountLoop(): void {
+  if (!isInitialUserNamespace()) throw errnoError('EPERM', 'a user namespace has no loop devices');
 }

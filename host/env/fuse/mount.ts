@@ -23,8 +23,7 @@ import { withTimeout } from '../../util/async.js';
 import { realClock } from '../clock.js';
 import { takeDescriptor } from '../os/descriptors.js';
 import type { Connection, MountEntry } from '../os/mount_table.js';
-import type { LoopDevice } from './loop_device.js';
-import { attachEmptyLoop } from './loop_device.js';
+import { isLinuxAtLeast } from './device.js';
 import type { NotedMount } from './mount_notes.js';
 import { isNoteDue } from './mount_notes.js';
 import { NESTED_ROOT } from './nested_root.js';
@@ -164,14 +163,18 @@ export function holdMountNamespace(): void {
   lifelongFds.add(ownNamespaceFd);
 }
 
-/**
- * A loop device for mounting `source` as `fuseblk`. Its backing file is `source`, which is how
- * `mount -a` recognizes that the fstab entry is already mounted. @throws as `attachEmptyLoop`
- */
-export async function loopFor(source: string): Promise<LoopDevice> {
-  const path = encodePath(source);
-  await using backing = await fsp.open(path, 'r+').catch(() => fsp.open(path, 'r'));
-  return await attachEmptyLoop(backing.fd);
+/** Whether `fuseblk` mounts receive SYNCFS. No INIT flag shows that. */
+export function hasFuseblkSyncfs(): boolean {
+  return isLinuxAtLeast(6, 18);
+}
+
+/** The loop device of a connection; null if its type is `fuse`. */
+export function loopDeviceOf(connection: number): string | null {
+  const [major, minor] = deviceOf(connection);
+  if (major === 0) return null;
+
+  // With the module parameter max_part, the minor is not the device's number.
+  return `/dev/${basename(linkSafe(`/sys/dev/block/${major}:${minor}`)) || `loop${minor}`}`;
 }
 
 /**
@@ -182,9 +185,7 @@ export async function mountServed(opts: FuseMountOptions, pid: number,
   served: Connection & { fd: number }): Promise<boolean> {
   const copy = takeDescriptor(pid, served.fd);
   if (copy === null) return false;
-  const [major, minor] = deviceOf(served.minor);
-  const blockDevice = major === 0 ? undefined
-    : `/dev/${basename(linkSafe(`/sys/dev/block/${major}:${minor}`))}`;
+  const blockDevice = loopDeviceOf(served.minor) ?? undefined;
   let fuse: FuseMount;
   try {
     fuse = await attach({ ...opts, blockDevice }, await prepare(opts.dir), copy);
@@ -321,7 +322,7 @@ Promise<void> {
 
 /**
  * Unmounts. A lazy unmount detaches at once and completes when the last file is closed. `abort` is
- * `umount -f`: in-flight requests fail.
+ * `umount -f`: in-flight requests fail. The unmount that releases a volume waits for its commit.
  */
 export async function unmountFuse(dir: string, lazy = false, abort = false,
   cancel?: AbortSignal): Promise<void> {

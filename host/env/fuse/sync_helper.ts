@@ -1,65 +1,64 @@
 /**
- * The process that keeps the inode of a sync connection dirty, before Linux 6.18.
+ * The daemon's side of the process that holds the loop device of `super/sync_page.ts`.
  *
- * It cannot be the daemon: every close of the file, at exit or in a child's exec, writes the inode
- * and waits for the daemon's reply. It is also the watchdog, because most of these kernels have no
- * request timeout: it aborts the connection when the daemon's heartbeats stop.
+ * The daemon must not open that device itself. Closing it waits for the device's writes, which the
+ * daemon serves, so a killed daemon could not exit.
  *
- *   descriptor 0   one byte per command: HEARTBEAT or REDIRTY
- *   descriptor 1   one byte when a REDIRTY is done
- *   descriptor 3   the detached mount
+ * Protocol: the helper prints the device's path, and then one line for each command byte that it
+ * has run. It exits when its input ends.
  */
-import * as fs from 'node:fs';
-import { setTimeout as sleep } from 'node:timers/promises';
-import { ERRNO, assert } from '../../observe/errors.js';
-import { loadFfi } from '../ffi.js';
-import { pidPath } from '../os/proc.js';
-import { cachedStat } from '../os/syscalls.js';
-import { mountDetached } from '../os/detached_mount.js';
+import { spawn } from 'node:child_process';
+import { createInterface } from 'node:readline';
+import { fileURLToPath } from 'node:url';
+import { errnoError } from '../../observe/errors.js';
+import { programUrl } from '../paths.js';
 
-export const HEARTBEAT = '.';
-export const REDIRTY = 'd';
-const STDOUT = 1;
-const MOUNT_FD = 3;
+/** One sector, so that each writeback is exactly one write to the backing file. */
+export const SYNC_DEVICE_BYTES = 512;
+const FLUSH = 'f';
+export const DIRTY = 'd';
 
-/**
- * Returns a function that dirties only the inode. A write from an invalid address updates mtime and
- * then fails. A dirty page would make background writeback repeat without pause.
- */
-function dirtier(fd: number): () => Promise<void> {
-  const ffi = loadFfi();
-  assert(ffi !== null, 'the daemon has loaded koffi too');
-  const write = ffi.func('long write(int fd, const void *buf, size_t len)');
-  const mtime = (): bigint => fs.fstatSync(fd, { bigint: true }).mtimeNs;
-  return async () => {
-    // mtime changes only once per clock tick.
-    for (const before = mtime(); ;) {
-      assert(write(fd, null, 1) < 0 && ffi.errno() === ERRNO.EFAULT, 'the write gets EFAULT');
-      if (mtime() !== before) return;
-      await sleep(1);
-    }
-  };
+export interface SyncHelper {
+  /** The loop device. */
+  readonly device: string;
+  readonly exited: Promise<void>;
+  /** Writes the page back. It does nothing once the helper has exited, nor does `dirty`. */
+  flush(): Promise<void>;
+  dirty(): Promise<void>;
+  kill(): void;
 }
 
-export async function runSyncHelper(timeoutSec: number): Promise<void> {
-  process.title = 'scoutfs-sync';
-  // At shutdown all processes get SIGTERM, and sync(2) must work until the daemon has exited.
-  for (const signal of ['SIGTERM', 'SIGINT', 'SIGHUP']) process.on(signal, () => undefined);
-  const path = pidPath('self', `fd/${MOUNT_FD}`);
-  const [, minor = ''] = (await cachedStat(path)).device.split(':');
-  const connections = pidPath('self', `fd/${mountDetached('fusectl')}`);
-  const abortFd = fs.openSync(`${connections}/${minor}/abort`, 'w');
-  const redirty = dirtier(fs.openSync(`${path}/dirty`, fs.constants.O_WRONLY));
-  const abort = (): void => {
-    fs.writeSync(abortFd, '1');
-    process.exit(0);
-  };
-  const watchdog = setTimeout(abort, timeoutSec * 1000);
-  for await (const commands of process.stdin as AsyncIterable<Buffer>) {
-    watchdog.refresh();
-    if (!commands.includes(REDIRTY)) continue;
-    await redirty();
-    fs.writeSync(STDOUT, REDIRTY);
+/**
+ * There is no time limit, because a loaded host only delays the start.
+ * @param path a loop device, or a file to attach one to
+ * @throws an error that names what the host lacks
+ */
+export async function startSyncHelper(path: string): Promise<SyncHelper> {
+  const main = fileURLToPath(programUrl('env/fuse/sync_helper_main.js'));
+  const child = spawn(process.execPath, [main, path], { detached: true, env: {} });
+  const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+  let failure = '';
+  child.stdin.on('error', () => undefined);
+  child.stderr.on('data', (bytes: Buffer) => { failure += bytes.toString(); });
+  const exited = new Promise<void>((done) => {
+    child.on('error', (e) => { failure = e.message; }).on('close', () => { done(); });
+  });
+
+  const first = await lines.next();
+  if (first.done === true) {
+    await exited;
+    throw errnoError('EIO', failure.trim() || 'the process scoutfs-sync has exited');
   }
-  abort();
+
+  const run = async (command: string): Promise<void> => {
+    child.stdin.write(command);
+    await lines.next();
+  };
+  return {
+    device: first.value,
+    exited,
+    flush: () => run(FLUSH),
+    dirty: () => run(DIRTY),
+    kill: () => { child.kill('SIGKILL'); },
+  };
 }

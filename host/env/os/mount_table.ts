@@ -59,7 +59,7 @@ export function bdiDirOf(connection: number): string {
   return `/sys/class/bdi/${deviceOf(connection).join(':')}${connection < MINORS ? '' : '-fuseblk'}`;
 }
 
-/** Whether an entry is a mounted volume. The mount option `syncfs` selects `fuseblk`. */
+/** Whether an entry is a mounted volume. The mount option `nosyncfs` selects `fuse`. */
 export function isVolume(e: MountEntry | null): e is MountEntry & { type: `fuse${string}` } {
   return e?.type === 'fuse.scoutfs' || e?.type === 'fuseblk.scoutfs';
 }
