@@ -4,6 +4,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { canMountLoop } from '../env/fuse/loop_device.js';
 import { hasEnteredUserNamespace } from '../env/os/user_namespace.js';
 import { addrText } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
@@ -14,7 +15,6 @@ import { startDemoArchive } from './demo_archive.js';
 import { programCommand } from './demo_command.js';
 import { demoKeyOption } from './demo_key.js';
 import { DemoSession } from './demo_session.js';
-import { demoSyncOption } from './demo_sync.js';
 import { mountVolume } from './mounting/mount_volume.js';
 
 export const NODES_MAX = 15;
@@ -55,7 +55,8 @@ class DemoCluster {
 
   /** Mounts in parallel, because each mount waits for a majority. @throws the first failure */
   private async start(): Promise<void> {
-    const shared = [await demoKeyOption(this.io, this.baseDir), await demoSyncOption(), OPTIONS];
+    const syncOption = await canMountLoop() ? 'syncfs' : 'nosyncfs';
+    const shared = [await demoKeyOption(this.io, this.baseDir), syncOption, OPTIONS];
     const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n, shared)));
     if (this.session.isInterrupted) return;
 

@@ -114,7 +114,7 @@ const FILES: readonly Entry[] = [
     'run. An upgrade keeps those that are in use; scoutfs restart moves a mount to the newest'],
   ['/sbin/mount.scoutfs, /sbin/mount.fuse.scoutfs', 'Helpers for mount(8), from install-helpers'],
   ['/sbin/umount.fuse.scoutfs, /sbin/umount.fuse', 'Helpers for umount(8), from install-helpers. ' +
-    'Without them umount(8) returns before the final commit'],
+    'Without them umount(8) returns before the mount has left its cluster'],
   ['/sbin/*mount.fuseblk*', 'The same helpers, for mounts without the option nosyncfs'],
 ];
 

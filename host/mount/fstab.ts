@@ -18,7 +18,7 @@ export function parseFstab(text: string): FstabEntry[] {
     const [source = '', dir = '', type = '', options = ''] =
       line.trim().split(/[ \t]+/).map(unescapePath);
     return source.startsWith('#') || dir === '' ? [] : [{ source,
-      dir: dir.replace(/(?<=.)\/+$/, ''), isScoutfs: /^(fuse\.)?scoutfs$/.test(type),
+      dir: dir.replace(/(?<=.)\/+$/, ''), isScoutfs: /^(fuse(blk)?\.)?scoutfs$/.test(type),
       options: splitOptions(options) }];
   });
 }

@@ -80,9 +80,9 @@ export class HostSync {
 
   /** As `mounted`, after a restart. It cannot change the mount's type, and never fails. */
   async takeOver(device: string | null, hasSyncfs: boolean): Promise<void> {
-    const { isWanted, isRequired } = this.deps;
     await this.mounted(device);
-    if (device === null && isWanted && isRequired && !hasSyncfs) await this.addPage().arm(null);
+    // A read-only mount can have been remounted read-write.
+    if (device === null && this.deps.isWanted && !hasSyncfs) await this.addPage().arm(null);
   }
 
   async stop(): Promise<void> {

@@ -26,6 +26,8 @@ import { withTimeout } from '../util/async.js';
 export const SYNC_PAGE_FILE = 'debug/sync_page';
 /** The least time between two starts of the helper. */
 const RETRY_MS = 1000;
+/** Each start forks the daemon, and some hosts never get a loop device. */
+const RETRY_MAX_MS = 30_000;
 /** The helper's exit can wait for a write that only the next program of a restart will serve. */
 const EXIT_WAIT_MS = 250;
 
@@ -44,6 +46,7 @@ export class SyncPage implements ControlFile {
   private helper: SyncHelper | null = null;
   private isArmed = false;
   private isStopped = false;
+  private retryMs = RETRY_MS;
 
   constructor(private readonly deps: SyncPageDeps) {}
 
@@ -85,6 +88,7 @@ export class SyncPage implements ControlFile {
       await helper.dirty();
       if (this.failure !== null) log.info('sync(2) commits this mount again');
       this.failure = null;
+      this.retryMs = RETRY_MS;
       void helper.exited.then(() => { this.replace(device, startedMs); });
     } catch (e) {
       if (this.isStopped) return;
@@ -93,7 +97,8 @@ export class SyncPage implements ControlFile {
         log.warn(`sync(2) does not commit this mount, only fsync(2) does; retrying: ${message}`);
       }
       this.failure = message;
-      this.armAfter(RETRY_MS, device);
+      this.armAfter(this.retryMs, device);
+      this.retryMs = Math.min(2 * this.retryMs, RETRY_MAX_MS);
     }
   }
 

@@ -38,7 +38,7 @@ const HOST: Readonly<Record<string, string>> = {
   '/proc/sys/fs/fuse/default_request_timeout': '0\n',
   '/proc/sys/net/ipv4/ip_local_port_range': '32768\t60999\n',
   '/sbin/mount.scoutfs': '#!/bin/sh\nnode=\'/bin/sh\' program=\'/bin/sh\'\n',
-  '/sbin/umount.fuse.scoutfs': '#!/bin/sh\nnode=\'/bin/sh\' program=\'/bin/sh\'\n',
+  '/sbin/umount.fuseblk.scoutfs': '#!/bin/sh\nnode=\'/bin/sh\' program=\'/bin/sh\'\n',
   '/etc/fstab': 'UUID=1 / ext4 defaults 0 1\n',
   '/etc/updatedb.conf': '',
   '/proc/meminfo': 'MemTotal: 8000000 kB\nMemAvailable: 4000000 kB\n',

@@ -109,7 +109,7 @@ t.test('a helper that exits is replaced, until that works', async (tt) => {
   tt.equal(rig.logged.length, 2);
 
   rig.hasLoop = true;
-  await rig.clock.advance(1000);
+  await rig.clock.advance(30_000);
   tt.equal(rig.hostSync.text(false), `sync yes: through ${DEVICE}\nsyncfs yes\n`);
   tt.ok(rig.isDirty);
 

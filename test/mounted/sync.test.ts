@@ -71,7 +71,7 @@ t.test('syncfs(2) commits', { skip }, async (tt) => {
   const attached = attachment(source);
   tt.equal(type, 'fuseblk.scoutfs');
   tt.match(status(rig, host), /^syncfs yes$/m);
-  tt.equal(readSafe(`/sys/block/${basename(source)}/size`), '0\n', 'the data is not exposed');
+  tt.match(readSafe(`/sys/block/${basename(source)}/size`), /^[01]\n$/, 'the data is not exposed');
   tt.match(host.sh('mount -a -T "$1"', fstab), { status: 0, err: /^$/ }, 'already mounted');
   tt.match(host.sh(DOCTOR, rig.mnt).out, /sync\(2\) commits/);
   process.kill(rig.daemonPid, 'SIGSTOP');

@@ -11,6 +11,14 @@ import { hex16 } from '../../util/text.js';
 import { query } from '../doctor/state_probe.js';
 import type { FenceRequest } from '../fencing/jobs.js';
 
+/** The request for a corrupt quorum block stands for any mount of the host. */
+async function ridsOf(r: FenceRequest, metaDevice: string): Promise<string[] | undefined> {
+  if (BigInt(`0x${r.rid}`) < slotRid(0)) return [r.rid];
+
+  const records = await query('recordedMounts', metaDevice);
+  return records?.mounts.filter(({ addr }) => addr === parseIpv4(r.ipv4Addr)).map(({ rid }) => rid);
+}
+
 /** @returns null if the mount is silent, else the failure */
 export async function verifyOff(r: FenceRequest): Promise<string | null> {
   const leader = listMounts().find(({ ident }) => ident === r.ident);
@@ -19,12 +27,11 @@ export async function verifyOff(r: FenceRequest): Promise<string | null> {
   const { metaDevice, fsid } = leader;
   const cannotProbe = `cannot verify the power-off through ${metaDevice}: scoutfs-fenced must be ` +
     'able to read and write the metadata device at that path';
-  const records = await query('recordedMounts', metaDevice);
-  if (records?.fsid !== hex16(fsid)) return cannotProbe;
+  if (await query('fsid', metaDevice) !== hex16(fsid)) return cannotProbe;
 
-  // The request for a corrupt quorum block stands for any mount of the host.
-  const rids = BigInt(`0x${r.rid}`) < slotRid(0) ? [r.rid]
-    : records.mounts.filter(({ addr }) => addr === parseIpv4(r.ipv4Addr)).map(({ rid }) => rid);
+  const rids = await ridsOf(r, metaDevice);
+  if (rids === undefined) return cannotProbe;
+
   const answering = await query('answering', metaDevice, ...rids);
   if (answering === null) return cannotProbe;
   if (answering.length === 0) return null;

@@ -127,7 +127,7 @@ const helpers: Check = {
   name: 'helpers',
   okText: () => 'the mount(8) and umount(8) helpers are installed and valid',
   find({ system }) {
-    const paths = ['mount.scoutfs', 'umount.fuse.scoutfs'].map((name) => `${SBIN}/${name}`);
+    const paths = ['mount.scoutfs', 'umount.fuseblk.scoutfs'].map((name) => `${SBIN}/${name}`);
     const missing = paths.filter((path) => !system.exists(path));
     if (missing.length > 0) {
       const text = `not installed: ${missing.join(', ')}; umount(8) returns before the mount ` +

@@ -11,7 +11,7 @@ import { keepingAlive } from '../../env/keep_alive.js';
 import { SPARE_DIR, STATE_FILE, VITAL, kitSecOf } from '../../observe/archive/state_dir.js';
 import { ARC, TOTALS_ID, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { addrsWithoutSlot, answeringMounts, fenceRecords, recordedMounts } from
+import { addrsWithoutSlot, answeringMounts, fenceRecords, fsidOf, recordedMounts } from
   '../fencing/records.js';
 
 /** Whether any file refers to a container. */
@@ -67,6 +67,7 @@ function withoutSlot(meta: string): Promise<number[]> {
 
 const QUERIES = {
   hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, withoutSlot,
+  fsid: (meta: string) => fsidOf(realEnv, meta),
   recordedMounts: (meta: string) => recordedMounts(realEnv, meta),
   answering: (meta: string, ...rids: string[]) => keepingAlive(() =>
     answeringMounts(realEnv, meta, rids)),

@@ -132,3 +132,8 @@ Promise<string[]> {
     return rids.filter((rid) => !silent.includes(BigInt(`0x${rid}`)));
   });
 }
+
+export function fsidOf(env: Env, meta: string): Promise<string> {
+  return withDevice(env, forReading(meta), async (device) =>
+    hex16((await readOfflineSuper(device)).sb.hdr.fsid));
+}

@@ -7,6 +7,7 @@
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
+import { canMountLoop } from '../../env/fuse/loop_device.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { UDEV_RULES, identifyAgain } from '../../env/device/udev.js';
 import { isSameDevice } from '../../env/device/writers.js';
@@ -206,6 +207,12 @@ export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | und
   if (unitFile !== '' && !unitFile.startsWith('/run/systemd/generator')) {
     refuse(`${unitFile} already defines a mount on ${s.dir}: choose another mount point`);
   }
+  if (!isMounted && !options.includes('nosyncfs') && !await canMountLoop()) {
+    const where = entry === undefined ? '-o nosyncfs' : `the option nosyncfs in ${FSTAB}`;
+    refuse('without loop devices, sync(2), syncfs(2) and umount(2) would return before the data ' +
+      `is durable: provide them (modprobe loop), or accept that with ${where}`);
+  }
+
   return [
     ...await hasHelpers(s) ? [] : [{ name: 'helpers', isDone: false,
       text: 'Install the mount helpers, systemd units and udev rules',

@@ -8,6 +8,7 @@
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
+import { canMountLoop } from '../../env/fuse/loop_device.js';
 import { openDevice } from '../../env/device.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { execInUserNamespace, hasEnteredUserNamespace } from '../../env/os/user_namespace.js';
@@ -25,7 +26,6 @@ import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { programCommand } from '../demo_command.js';
 import { demoKeyOption } from '../demo_key.js';
 import { DemoSession } from '../demo_session.js';
-import { demoSyncOption } from '../demo_sync.js';
 import { checkHost, checkPlatform, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
 
@@ -116,7 +116,7 @@ async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Prom
     await mountVolume(io.env.clock, {
       dataDevice: join(baseDir, 'data.img'), dir,
       options: [joinElement('metadev_path', join(baseDir, 'meta.img')), 'quorum_slot_nr=0', key,
-        await demoSyncOption()].join(),
+        await canMountLoop() ? 'syncfs' : 'nosyncfs'].join(),
       foreground: false, logPath: join(baseDir, 'scoutfs.log'), logLevel: 'info',
     });
   }

@@ -87,3 +87,14 @@ export async function attachEmptyLoop(): Promise<LoopDevice> {
 export function checkMayMountLoop(): void {
   if (!isInitialUserNamespace()) throw errnoError('EPERM', 'a user namespace has no loop devices');
 }
+
+/** False without root, and in most containers. */
+export async function canMountLoop(): Promise<boolean> {
+  try {
+    checkMayMountLoop();
+    await (await attachEmptyLoop()).close();
+    return true;
+  } catch {
+    return false;
+  }
+}

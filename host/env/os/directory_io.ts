@@ -13,8 +13,9 @@ import { cacheStateOf, cachedUploadOf, writeCacheOf } from './rclone_cache.js';
 
 export const DIR_ENTRIES = 1024;
 const POSIX_FADV_DONTNEED = 4;
-/** `fuseblk` is a local disk. Any other FUSE daemon may have its data elsewhere. */
-const NETWORK_TYPE = /^(fuse|virtiofs|nfs4?|cifs|smb3|ceph|9p|afs|lustre|gpfs|beegfs)(\.|$)/;
+/** Another `fuseblk` is a local disk. Any other FUSE daemon may have its data elsewhere. */
+const NETWORK_TYPE =
+  /^(fuse|fuseblk\.scoutfs|virtiofs|nfs4?|cifs|smb3|ceph|9p|afs|lustre|gpfs|beegfs)(\.|$)/;
 
 export interface DirectoryEntry {
   name: string;
