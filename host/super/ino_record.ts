@@ -10,12 +10,11 @@
  *   - it is far too small to count as a load, after which the archive would distrust the files
  *   - no request waits for the record, which may be on a slow disk
  */
-import { constants } from 'node:fs';
-import * as fs from 'node:fs/promises';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import type { SuperBlock } from '../core/format.js';
 import { COUNTER_MAX, LOAD_GAP } from '../core/load_gap.js';
 import { cloneIdOf } from '../disk/clone_id.js';
+import { raiseCounter, readCounter } from '../env/os/counter_file.js';
 import { runRoot } from '../env/os/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
@@ -23,8 +22,7 @@ import type { Log } from '../observe/log.js';
 const RECORD_DIR = '/var/lib/scoutfs/inodes';
 /** Other hosts can have issued numbers since this one last looked. */
 const MARGIN = 2 ** 24;
-/** A record of constant length is replaced by one atomic write. */
-const DIGITS = 16;
+const RECORDED_MAX = COUNTER_MAX - MARGIN;
 
 /**
  * The numbers after a load have a record of their own. A volume that returns to its state before
@@ -35,16 +33,6 @@ function pathOf(sb: SuperBlock, ino: number): string {
     : join(runRoot(), '.inodes');
   const uuid = Buffer.from(sb.uuid).toString('hex');
   return join(dir, `${uuid}.${cloneIdOf(sb)}.${Math.floor(ino / LOAD_GAP)}`);
-}
-
-function parse(text: string): number {
-  const ino = Number(text);
-  return Number.isInteger(ino) && ino <= COUNTER_MAX - MARGIN ? ino : 0;
-}
-
-async function syncDirectory(path: string): Promise<void> {
-  await using dir = await fs.open(path, 'r');
-  await dir.sync();
 }
 
 export class InoRecord {
@@ -64,8 +52,8 @@ export class InoRecord {
    * @returns the first number that is safe to issue; null unless the volume is behind
    */
   async firstUnused(nextIno: () => Promise<number>): Promise<number | null> {
-    const recorded = await fs.readFile(this.path, 'latin1').then(parse, (e: unknown) => {
-      if (asScoutfsError(e).errno !== 'ENOENT') this.warn(e);
+    const recorded = await readCounter(this.path, RECORDED_MAX).catch((e: unknown) => {
+      this.warn(e);
       return 0;
     });
     const next = await nextIno();
@@ -90,18 +78,7 @@ export class InoRecord {
 
   private async store(nextIno: number): Promise<void> {
     this.path = pathOf(this.sb, nextIno);
-    const dir = dirname(this.path);
-    const created = await fs.mkdir(dir, { recursive: true });
-    // The daemon's umask must not hide the health records beside it.
-    if (created !== undefined) await fs.chmod(created, 0o755);
-
-    await using file = await fs.open(this.path, constants.O_RDWR | constants.O_CREAT, 0o600);
-    const recorded = parse(await file.readFile('latin1'));
-    if (recorded >= nextIno) return;
-
-    await file.write(`${String(nextIno).padStart(DIGITS, '0')}\n`, 0);
-    await file.datasync();
-    if (recorded === 0) await syncDirectory(dir);
+    await raiseCounter(this.path, nextIno, RECORDED_MAX);
   }
 
   private warn(e: unknown): void {
