@@ -256,6 +256,15 @@ void t.test('a roll-forward says that it keeps a file because it is unverified',
   t.match(lines.filter((line) => line.includes('kept, because')), [/accounts: .* is unverified/]);
 });
 
+void t.test('changes since a rollback survive the parts of another volume', async (t) => {
+  const explorer = newExplorer();
+  const { mount } = await explorer.runSequence('archived',
+    ['rollback-both', 'work', 'recover-both', 'switch', 'recover']);
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.equal(mount.find('staff').mode & 0o777, 0o700);
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

@@ -106,9 +106,19 @@ async function isRolledBack(ctx: Context, tenure: Tenure | null, store: PartStor
   return hasState && !await hasEarlierHeir(ctx.volume, tenure, store, newest);
 }
 
-/** @param earlierSeqs that the volume has had at some time */
+/** The time of the last part that a later state of this very volume has written. */
+function lastOwnPartMs(tenure: Tenure | null, foreign: readonly ListedPart[]): number {
+  const own = tenure?.timeline?.id ?? ORIGINAL;
+  return foreign.filter(({ id }) => timelineOf(id) === own)
+    .reduce((lastMs, { timeMs }) => Math.max(lastMs, timeMs), 0);
+}
+
+/**
+ * @param earlierSeqs that the volume has had at some time
+ * @param rolledBackMs undefined unless the volume was rolled back
+ */
 async function findForkPoint(ctx: Context, seq: bigint, earlierSeqs: readonly bigint[],
-  isRollback: boolean): Promise<ForkPoint> {
+  rolledBackMs?: number): Promise<ForkPoint> {
   const { partMs } = await ctx.catalogue.status();
   const { seq: coveredSeq, unscannedSeq } = await ctx.catalogue.coverage();
 
@@ -116,18 +126,19 @@ async function findForkPoint(ctx: Context, seq: bigint, earlierSeqs: readonly bi
     .reduce((max, each) => (each > max ? each : max), coveredSeq);
   const isLoaded = hasJumped(beforeLoad, seq);
   // A former owner keeps all that it has written since its last part.
-  const unloadedSeq = coveredSeq > 0n && !isRollback ? coveredSeq : seq;
+  const unloadedSeq = coveredSeq > 0n && rolledBackMs === undefined ? coveredSeq : seq;
 
   return {
     coveredSeq, coveredMs: partMs ?? 0, isLoaded,
     lastSharedSeq: isLoaded ? beforeLoad + BigInt(LOAD_GAP / 2) : unloadedSeq,
     isUnscanned: unscannedSeq > 0n || (isLoaded && partMs === null),
+    rolledBackMs,
   };
 }
 
 /** The fork point of a volume that has no stored one, for a check before `adopt`. */
 export async function presentForkPoint(ctx: Context): Promise<ForkPoint> {
-  return await findForkPoint(ctx, await ctx.state.settle(ctx.clock), [], false);
+  return await findForkPoint(ctx, await ctx.state.settle(ctx.clock), []);
 }
 
 /** Whether the history of a tip has all of the tree's. */
@@ -168,7 +179,8 @@ Promise<Examination> {
 
   const isRollback = await isRolledBack(ctx, tenure, store, foreign, newest);
   const earlierSeqs = [stored?.seq ?? 0n, tenure?.counters?.seq ?? 0n];
-  const fork = storedFork ?? await findForkPoint(ctx, seq, earlierSeqs, isRollback);
+  const rolledBackMs = isRollback ? lastOwnPartMs(tenure, foreign) : undefined;
+  const fork = storedFork ?? await findForkPoint(ctx, seq, earlierSeqs, rolledBackMs);
 
   let checkSeq = isRollback ? seq : 0n;
   // After several loads or rollbacks, it is the last one that may have changed a file's blocks.

@@ -271,7 +271,7 @@ export class Difference {
       if (isUnseen || this.isCreatedAfterHead(own, own.dataSeq)) return true;
       // Unlike a load, a snapshot rollback leaves no gap in the seqs, so only the time shows it.
       const isAfterRollback = !fork.isLoaded && own.dataSeq > fork.coveredSeq &&
-        own.mtime <= own.ctime && own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
+        own.mtime <= own.ctime && own.mtime / 1_000_000n > this.lastSharedMs;
       if (own.dataSeq <= fork.lastSharedSeq && !isAfterRollback) return false;
       // The check for reused blocks leaves a renamed file's later version under its former name.
       if (!this.shared.has(own.ino) && this.lacking.has(fingerprintOf(own))) return false;
@@ -282,7 +282,7 @@ export class Difference {
     }
     if (typeOf(own) !== 'directory') {
       // Symlinks and special files show no seq.
-      const isAfterHead = own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
+      const isAfterHead = own.mtime / 1_000_000n > this.lastSharedMs;
       return isAfterHead && !this.shared.has(own.ino) && !await this.isInBase(own);
     }
     await using directory = await this.ctx.volume.open(BigInt(own.ino));
@@ -349,12 +349,20 @@ export class Difference {
 
     const createdMs = Number(crtime / 1_000_000n);
     const isFromDump = isLoaded && dataSeq <= lastSharedSeq;
-    return isFromDump ? this.followsHead(createdMs) : createdMs > this.snapshot.chain.head.timeMs;
+    return isFromDump ? this.followsHead(createdMs) : createdMs > this.lastSharedMs;
+  }
+
+  /**
+   * The archive knows no change that was made here after this time. A rollback follows the volume's
+   * own last part, even if another volume has continued the archive since.
+   */
+  private get lastSharedMs(): number {
+    return Math.min(this.snapshot.chain.head.timeMs, this.fork.rolledBackMs ?? Infinity);
   }
 
   /** Whether a time lies after the last part, and nothing shows that a clock was set back. */
   private followsHead(ms: number): boolean {
-    const { timeMs } = this.snapshot.chain.head;
+    const timeMs = this.lastSharedMs;
     return this.fork.coveredMs <= timeMs && timeMs < ms && ms <= this.ctx.now();
   }
 
@@ -522,7 +530,7 @@ export class Difference {
     if (metaSeq <= coveredSeq) return 'none';
 
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
-    const { timeMs } = this.snapshot.chain.head;
+    const timeMs = this.lastSharedMs;
     const changedMs = Number(row.posix.ctimeNs / 1_000_000n);
     if (!isLoaded) return this.ctx.now() < timeMs || changedMs > timeMs ? 'local' : 'none';
 

@@ -33,6 +33,8 @@ export interface ForkPoint {
   isLoaded: boolean;
   /** The volume's first base was not complete, so a volume that was rebuilt from it lacks files. */
   isUnscanned: boolean;
+  /** After a rollback or a load: the time of the last part that the volume's lost state wrote. */
+  rolledBackMs?: number | undefined;
 }
 
 export interface RecoveryState {
@@ -56,6 +58,7 @@ function decodeFork(f: Fields, what: string): ForkPoint {
     coveredSeq: u64Of(f['coveredSeq'], what), coveredMs: countOf(f['coveredMs'], what),
     lastSharedSeq: u64Of(f['lastSharedSeq'], what), isLoaded: f['isLoaded'] === true,
     isUnscanned: f['isUnscanned'] === true,
+    rolledBackMs: f['rolledBackMs'] === undefined ? undefined : countOf(f['rolledBackMs'], what),
   };
 }
 
