@@ -348,8 +348,9 @@ export class Difference {
     if (this.shared.has(ino) || dataSeq <= coveredSeq) return false;
 
     const createdMs = Number(crtime / 1_000_000n);
-    const isFromDump = isLoaded && dataSeq <= lastSharedSeq;
-    return isFromDump ? this.followsHead(createdMs) : createdMs > this.lastSharedMs;
+    // An interrupted roll-forward has created files with the other volume's times.
+    if (dataSeq > lastSharedSeq) return createdMs > this.snapshot.chain.head.timeMs;
+    return isLoaded ? this.followsHead(createdMs) : createdMs > this.lastSharedMs;
   }
 
   /**
