@@ -19,7 +19,7 @@ import { runRoot } from '../env/os/rundir.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 
-const RECORD_DIR = '/var/lib/scoutfs/inodes';
+export const INO_RECORD_DIR = '/var/lib/scoutfs/inodes';
 /** Other hosts can have issued numbers since this one last looked. */
 const MARGIN = 2 ** 24;
 const RECORDED_MAX = COUNTER_MAX - MARGIN;
@@ -29,10 +29,10 @@ const RECORDED_MAX = COUNTER_MAX - MARGIN;
  * the load must not follow that jump.
  */
 function pathOf(sb: SuperBlock, ino: number): string {
-  const dir = process.env['SCOUTFS_RUN_DIR'] === undefined ? RECORD_DIR
+  const dir = process.env['SCOUTFS_RUN_DIR'] === undefined ? INO_RECORD_DIR
     : join(runRoot(), '.inodes');
-  const uuid = Buffer.from(sb.uuid).toString('hex');
-  return join(dir, `${uuid}.${cloneIdOf(sb)}.${Math.floor(ino / LOAD_GAP)}`);
+  const fsid = sb.hdr.fsid.toString(16);
+  return join(dir, `${fsid}.${cloneIdOf(sb)}.${Math.floor(ino / LOAD_GAP)}`);
 }
 
 export class InoRecord {

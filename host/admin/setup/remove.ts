@@ -19,6 +19,7 @@ import { systemctl } from '../../env/os/systemd.js';
 import { createFile, removeFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
+import { INO_RECORD_DIR } from '../../super/ino_record.js';
 import { shellWord } from '../../util/text.js';
 import { HEALTH_DIR, readSetupRecord, removeSetupRecord, runRecordPath, setupRecordPath }
   from '../health_records.js';
@@ -110,12 +111,19 @@ function recordPaths({ dir }: Setup, fsid: string, others: readonly string[]): s
   return paths;
 }
 
+function inoRecordPaths(fsid: string, others: readonly string[]): string[] {
+  if (others.some((other) => readSetupRecord(realSystem, other)?.fsid === fsid)) return [];
+
+  return namesSafe(INO_RECORD_DIR).filter((name) => name.startsWith(`${fsid}.`))
+    .map((name) => join(INO_RECORD_DIR, name));
+}
+
 function recordsStep(s: Setup, fsid: string, others: readonly string[]): Step {
   const { dir } = s;
   const reload = s.hasSystemd ? ', and reload systemd' : '';
 
   return { name: 'health_records', isDone: false,
-    text: `Delete the records of doctor in ${HEALTH_DIR}${reload}`,
+    text: `Delete the volume's records in ${dirname(HEALTH_DIR)}${reload}`,
     run: async () => {
       if (s.hasSystemd) {
         await systemctl('daemon-reload');
@@ -124,8 +132,10 @@ function recordsStep(s: Setup, fsid: string, others: readonly string[]): Step {
       forgetMount(dir);
 
       for (const path of recordPaths(s, fsid, others)) removeFile(path);
+      for (const path of inoRecordPaths(fsid, others)) removeFile(path);
       removeSetupRecord(dir);
       removeIfEmpty(HEALTH_DIR);
+      removeIfEmpty(INO_RECORD_DIR);
     } };
 }
 
