@@ -98,9 +98,10 @@ rules: [{match: "*.out", larger: 1K, copies: []}, {copies: [near], after: 1d}]' 
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {
   passes(t, String.raw`
     create; manifest >/scratch/manifest
-    echo uncopied >$DIR/uncopied; echo more >>$DIR/private/key
-    chmod 600 $DIR/private/key; chown 5 $DIR/private/key; ln $DIR/private/key $DIR/keylink
-    setfacl -m u:6:rw $DIR/private/key; getfacl -np $DIR/private/key >/scratch/acl
+    FILE=$DIR/project/rewritten KEY=$DIR/private/key
+    echo uncopied >$DIR/uncopied; echo more | tee -a $FILE >>$KEY; ln $KEY $DIR/keylink
+    chmod 600 $FILE; chown 5 $FILE; ln $FILE $DIR/filelink
+    setfacl -m u:6:rw $FILE; getfacl -np $FILE >/scratch/acl
     rm $DIR/project/deleted; echo other >$DIR/project/deleted; chown 7 $DIR/project/deleted
     unshare --mount sleep 900 & container=$!
     until [ $(cat /proc/$container/comm) = sleep ]; do sleep 0.1; done
@@ -111,10 +112,12 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
 
     recover 4 $KIT $DIR; says 'What will be lost'
     reports '^loss: /uncopied'
-    [ "$(stat -c '%a %u %h' $DIR/private/key)" = '660 5 2' ]
-    getfacl -np $DIR/private/key | diff /scratch/acl -; setfacl -b $DIR/private/key
+    [ "$(stat -c '%a %u %h' $FILE)" = '660 5 2' ]
+    getfacl -np $FILE | diff /scratch/acl -; setfacl -b $FILE
+    # The older contents were never outside the private directory.
+    [ "$(stat -c '%a %u' $KEY)" = '600 0' ]
     # The manifest has the owner of the earlier project/deleted.
-    rm $DIR/keylink; chmod 644 $DIR/private/key; chown 0 $DIR/private/key
+    rm $DIR/{filelink,keylink}; chmod 644 $FILE $KEY; chown 0 $FILE
     same_files
     works /dev/meta /dev/data`);
 });
