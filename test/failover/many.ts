@@ -27,7 +27,8 @@ export function remains(cluster: ClusterMounts): string[] {
   const names = (dir: string): string[] => fs.existsSync(dir) ? fs.readdirSync(dir) : [];
   return [
     ...processesOf(cluster.dir), ...mountsBelow(cluster.dir),
-    ...names(cluster.run).filter((n) => n !== '.mounts'),
+    // The record of the inode numbers has to outlive the mounts.
+    ...names(cluster.run).filter((n) => n !== '.mounts' && n !== '.inodes'),
     ...names(`${cluster.run}/.mounts`),
     ...names(cluster.dir).filter((n) => !/^(meta\.img|data\.img|run|mnt\d+|log\d+)$/.test(n)),
     ...cluster.nodes.flatMap((n) => fs.readdirSync(n.mnt).map((f) => `${n.mnt}/${f}`)),
