@@ -174,7 +174,8 @@ const LIMITS: Record<string, { crossings: number; promises: number }> = {
   'lookup': { crossings: 5, promises: 0 },
   'read at EOF, fstat': { crossings: 2, promises: 0 },
   'open, close': { crossings: 5, promises: 0 },
-  'readdir of 101': { crossings: 107, promises: 0 },
+  // Each request also reads the inode, to recognize the archive manager's state directory.
+  'readdir of 101': { crossings: 109, promises: 0 },
   'getxattr': { crossings: 5, promises: 0 },
   'create': { crossings: 21, promises: 0 },
   'unlink of one of two names': { crossings: 20, promises: 0 },

@@ -62,7 +62,7 @@ t.test('daemons are counted, and do not outlive their test', async (t) => {
 
 t.test('the cost table orders files and balances shards', async (t) => {
   const checkout = new Checkout(t, { 'a/x': '', 'b/x': '', 'c/x': '', 'new/x': '' });
-  checkout.write('test/costs.tsv', 'a/x\t10\t0.5\nb/x\t1\t3.5\nc/x\t20\t0.2\n');
+  checkout.write('test/costs.tsv', 'a/x\t10\t0.5\nb/x\t1\t3.0\nc/x\t20\t0.2\n');
   t.strictSame(checkout.quick('--list', '--shard=1/2').lines, ['b/x']);
   t.strictSame(checkout.quick('--list', '--shard=2/2').lines, ['c/x', 'a/x', 'new/x']);
 

@@ -121,7 +121,7 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
 
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
-  t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),
+  t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--path', rig.mnt, 'p/edited'),
     { status: 1, out: /^$/, err: /Left out: 1 unavailable/ });
   t.match(rig.archive('ls', '--deleted', 'never'), { status: 1, err: /never: not in any/ });
   for (const args of [['diff', '1d'], ['diff', 'soon', 'p'], ['ls', '--depth', '1'],
