@@ -265,6 +265,14 @@ void t.test('changes since a rollback survive the parts of another volume', asyn
   t.equal(mount.find('staff').mode & 0o777, 0o700);
 });
 
+void t.test('a rebuild omits a purged file that a volume has kept without its data', async (t) => {
+  const explorer = newExplorer();
+  await explorer.runSequence('repacked',
+    ['recover-both', 'purge', 'load-offline', 'lose-far', 'recover-keep']);
+
+  t.strictSame(explorer.findings.lines(), []);
+});
+
 // The number of writes before the policy is stored can change, so this kills after each of them.
 void t.test('released files stay readable if adopt is killed as it drops a target', async (t) => {
   const explorer = newExplorer();

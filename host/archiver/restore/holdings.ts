@@ -48,7 +48,7 @@ const SINGLE_LISTINGS_MAX = 8;
  * - `down`: on a target of the policy that cannot be reached, or encrypted for other keys
  * - `dropped`: on a target that is not in the policy
  * - `gone`: its copies are missing or corrupt
- * - `unknown`: no ledger names a copy with it
+ * - `unknown`: no ledger names a copy with it, or a purge has deleted those
  * - `purged`: it has a purge mark, whether or not a target still has it
  */
 const REACHES = ['reachable', 'suspect', 'down', 'dropped', 'gone', 'unknown', 'purged'] as const;
@@ -319,6 +319,9 @@ export class Holdings {
     const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
       .map((copy) => this.ofCopy(c, copy, segment.at)).sort((a, b) => rankOf(a) - rankOf(b));
     if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
+
+    // A lost object can be put back, but the one that a purge has deleted will not return.
+    if (best?.reach === 'gone' && isPurged(c, segment)) return { ...best, reach: 'unknown' };
     return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
   }
 
