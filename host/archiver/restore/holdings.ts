@@ -314,14 +314,15 @@ export class Holdings {
 
   private ofSegment(c: Container, segment: Segment): Availability {
     this.ask(c, segment);
-    if (isPurged(c, segment) && this.inUse.get(c.id)?.has(segment.at) !== true) return PURGED;
+    const hasPurgeMark = isPurged(c, segment);
+    if (hasPurgeMark && this.inUse.get(c.id)?.has(segment.at) !== true) return PURGED;
 
     const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
       .map((copy) => this.ofCopy(c, copy, segment.at)).sort((a, b) => rankOf(a) - rankOf(b));
     if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
 
     // A lost object can be put back, but the one that a purge has deleted will not return.
-    if (best?.reach === 'gone' && isPurged(c, segment)) return { ...best, reach: 'unknown' };
+    if (best?.reach === 'gone' && hasPurgeMark) return { ...best, reach: 'unknown' };
     return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
   }
 
