@@ -112,7 +112,9 @@ function recordPaths({ dir }: Setup, fsid: string, others: readonly string[]): s
 }
 
 function inoRecordPaths(fsid: string, others: readonly string[]): string[] {
-  if (others.some((other) => readSetupRecord(realSystem, other)?.fsid === fsid)) return [];
+  // A clone has the same fsid, and a volume without a setup record may be one.
+  const otherFsids = others.map((other) => readSetupRecord(realSystem, other)?.fsid ?? fsid);
+  if (otherFsids.includes(fsid)) return [];
 
   return namesSafe(INO_RECORD_DIR).filter((name) => name.startsWith(`${fsid}.`))
     .map((name) => join(INO_RECORD_DIR, name));

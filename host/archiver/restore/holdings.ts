@@ -317,12 +317,15 @@ export class Holdings {
     const hasPurgeMark = isPurged(c, segment);
     if (hasPurgeMark && this.inUse.get(c.id)?.has(segment.at) !== true) return PURGED;
 
-    const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
-      .map((copy) => this.ofCopy(c, copy, segment.at)).sort((a, b) => rankOf(a) - rankOf(b));
+    const holding = c.copies.filter((copy) => rangeIn(copy, segment) !== null);
+    const [best] = holding.map((copy) => this.ofCopy(c, copy, segment.at))
+      .sort((a, b) => rankOf(a) - rankOf(b));
     if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
 
     // A lost object can be put back, but the one that a purge has deleted will not return.
-    if (best?.reach === 'gone' && hasPurgeMark) return { ...best, reach: 'unknown' };
+    const isErased = hasPurgeMark &&
+      holding.every((copy) => this.up.has(copy.target) && !isAmong(c.listed, copy));
+    if (best !== undefined && isErased) return { ...best, reach: 'unknown' };
     return best ?? { reach: 'unknown', reason: `its data is no longer in container ${c.id}` };
   }
 
