@@ -11,6 +11,12 @@ import type { Duplex } from 'node:stream';
 /** The code of an error that needs a change of the proxy's configuration. */
 export const PROXY_REFUSED = 'EPROXYREFUSED';
 
+type Connected = (e: Error | null, socket?: Duplex) => void;
+
+function timedOut(what: string): Error {
+  return Object.assign(new Error(`no reply to ${what}`), { code: 'ETIMEDOUT' });
+}
+
 export function proxyFailure(proxy: string, { code, message }: NodeJS.ErrnoException): Error {
   return Object.assign(new Error(`proxy ${proxy}: ${message || code}`), { code });
 }
@@ -22,6 +28,21 @@ export function proxyRefusal(proxy: string, server: string, status: number): Err
     status === 407 ? ' without authentication' : ''}`), { code: PROXY_REFUSED });
 }
 
+/**
+ * Node takes a socket with unread input for a stale one, and closes it. The server's first reply of
+ * the handshake is such input, so a request gets the socket only afterwards.
+ */
+function afterHandshake(socket: Duplex, timeoutMs: number, done: Connected): void {
+  const timer = setTimeout(() => socket.destroy(timedOut('the TLS handshake')), timeoutMs).unref();
+  const finish = (e: Error | null = null): void => {
+    clearTimeout(timer);
+    socket.off('error', finish);
+    if (e === null) done(null, socket);
+    else done(e);
+  };
+  socket.once('secureConnect', finish).once('error', finish);
+}
+
 /** Makes an HTTPS agent open its connections through a proxy. */
 export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: number,
   connectOptions: Http.AgentOptions): void {
@@ -31,19 +52,17 @@ export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: numbe
     .createConnection.bind(agent);
   const destroy = agent.destroy.bind(agent);
   Object.assign(agent, {
-    createConnection(options: { host: string; port: number },
-      done: (e: Error | null, socket?: Duplex) => void): void {
+    createConnection(options: { host: string; port: number }, done: Connected): void {
       const { host, port } = options;
       const server = `${host.includes(':') ? `[${host}]` : host}:${port}`;
       const request = http.request(proxy, { method: 'CONNECT', path: server, agent: connecting,
         headers: { Host: server, Connection: 'keep-alive' } });
-      const timer = setTimeout(() => request.destroy(
-        Object.assign(new Error('no reply to CONNECT'), { code: 'ETIMEDOUT' })), timeoutMs).unref();
+      const timer = setTimeout(() => request.destroy(timedOut('CONNECT')), timeoutMs).unref();
       request.on('error', (e) => { done(proxyFailure(proxy, e)); });
       request.on('connect', ({ statusCode = 0 }, socket) => {
         clearTimeout(timer);
         if (statusCode >= 200 && statusCode < 300) {
-          done(null, startTls({ ...options, socket }));
+          afterHandshake(startTls({ ...options, socket }), timeoutMs, done);
         } else {
           socket.destroy();
           done(proxyRefusal(proxy, server, statusCode));

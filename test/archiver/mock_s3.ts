@@ -76,6 +76,7 @@ export class MockS3 {
   /** Every request so far, without its body. */
   readonly requests: MockRequest[] = [];
   connections = 0;
+  failedHandshakes = 0;
   pageSize = 2;
   /** What it does with SHA-256 checksums. `echo` returns them without having verified them. */
   checksums: 'verify' | 'echo' | 'ignore' | 'refuse' = 'verify';
@@ -92,6 +93,7 @@ export class MockS3 {
     };
     this.server = tls === undefined ? http.createServer(handle) : https.createServer(tls, handle);
     this.server.on('connection', () => { this.connections++; });
+    this.server.on('tlsClientError', () => { this.failedHandshakes++; });
   }
 
   async start(): Promise<this> {

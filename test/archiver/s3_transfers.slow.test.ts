@@ -276,6 +276,7 @@ t.test('HTTPS through a proxy', { skip: noOpenssl }, async (t) => {
   await target.put('c/x', [LARGE]);
   t.ok((await collect(target.get('c/x'))).equals(LARGE), 'in worker threads');
   t.equal(s3.connections, proxy.requests.length, 'no connection bypasses the proxy');
+  t.equal(s3.failedHandshakes, 0, 'a server that replies at once is not taken for a stale one');
   t.match(await outcome(via('127.0.0.1').stat('x')), /^refused: .*TLS failed/);
   for (const [status, expected] of [[404, /^refused: .*proxy .*404/], [503, /^down: .*proxy .*503/],
     [0, /^down: .*no reply to CONNECT/]] as const) {
