@@ -12,6 +12,7 @@ import type { Extents } from './ext.js';
 import type { DataGuard } from './guard.js';
 import type { Inodes } from './inode.js';
 import type { ReadAhead } from './read_ahead.js';
+import type { SizePushes } from './size_pushes.js';
 import type { Xattrs } from './xattr.js';
 
 /** The dependencies of data operations, in addition to the file system context. */
@@ -32,6 +33,7 @@ export interface DataContext {
   readonly buffers: Buffers;
   readonly device: DataBuffer;
   readonly writer: DataWriter;
+  readonly sizes: SizePushes;
   readonly counters: Counters;
   /** Commits the open transaction; resolves when the next one is open. */
   requestCommit(): Promise<void>;

@@ -96,7 +96,8 @@ export class Moves {
     ];
     return this.exclusive.run(op, claims, async () => {
       for (let at = m.fromBlock; at <= last;) {
-        const { next, failed, stop } = await repeat(op, () => this.step(op, m, at));
+        const { next, failed, stop } = await this.d.sizes.after(op,
+          repeat(op, () => this.step(op, m, at)));
         if (stop !== null) await this.space.ready(stop);
         else if (failed !== null) throw errnoError(failed);
         at = next;
@@ -142,7 +143,7 @@ export class Moves {
       this.d.blocks.small.forget(ino);
       this.d.readAhead.forget(ino);
     }
-    const offlineBefore = to.offlineBlocks;
+    const { offlineBlocks: offlineBefore, size: sizeBefore } = to;
     let stop: Stop | null = null;
     let moved = at;
     for (const part of parts) {
@@ -153,6 +154,7 @@ export class Moves {
     if (moved > at) to.size = maxPos(to.size, targetOf(m, minPos(posOfBlock(moved), m.end)));
     hold.update(pair.fromLock, from);
     hold.update(pair.toLock, to);
+    if (to.size > sizeBefore) this.d.sizes.noteGrown(op, pair.toLock, to);
     if (m.stage && moved > at) {
       counters.add(C.data_staged_blocks, offlineBefore - to.offlineBlocks);
       waiters.online(m.to, placeOf(m, at), placeOf(m, moved) - 1);

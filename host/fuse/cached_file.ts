@@ -51,6 +51,9 @@ const CLEANS_PER_FILL = 64;
 /** Cache hits are invisible. If the pages return after a drop, the next one waits longer. */
 const CLEANS_GROWTH = 8;
 
+/** A truncate whose thread sends no further request is presumed to have returned after this. */
+const TRUNCATE_RETURN_MS = 2000;
+
 /** A notification that waits for the pages of its range. */
 export interface InFlight extends Range {
   /** Ranges of the requests that ran because they blocked it. Their pages are cached again. */
@@ -108,6 +111,8 @@ export class CachedFile {
   truncate: { readonly tid: number; readonly repliedMs: number } | null = null;
   /** Writeback or a truncate has run since the last drain, so the kernel may hold back a copy. */
   mayHoldBack = false;
+  /** Writeback has run since the file's mapped pages were last made durable. */
+  wasWrittenBack = false;
   /** `sizeMax` once the last truncate has returned, or the current probe; null without one. */
   private maxAfterTruncate: BytePos | null = null;
   private maxAfterProbe: BytePos | null = null;
@@ -173,8 +178,17 @@ export class CachedFile {
   }
 
   /** Whether the kernel can do without these attributes for permission checks and link(2). */
-  hasAccessOf({ mode, uid, gid, nlink }: Attr): boolean {
-    return this.mode === mode && this.uid === uid && this.gid === gid && this.nlink >= nlink;
+  hasAccessOf(attr: Attr): boolean {
+    return this.hasPermissionsOf(attr) && this.nlink >= attr.nlink;
+  }
+
+  hasPermissionsOf({ mode, uid, gid }: Pick<Attr, 'mode' | 'uid' | 'gid'>): boolean {
+    return this.mode === mode && this.uid === uid && this.gid === gid;
+  }
+
+  /** Whether the last truncate may not have returned. */
+  isTruncating(nowMs: number): boolean {
+    return this.truncate !== null && nowMs - this.truncate.repliedMs < TRUNCATE_RETURN_MS;
   }
 
   /** Records a SETATTR reply, which the kernel never ignores. */

@@ -33,9 +33,6 @@ import type { Node } from './nodes.js';
 import { isTruncate } from './page_cache.js';
 import type { Request } from './request.js';
 
-/** A truncate whose thread sends no further request is presumed to have returned after this. */
-const TRUNCATE_RETURN_MS = 2000;
-
 /** Call before a local change of the file, or an O_RDWR open. @throws Wait */
 export function requireNoStore(node: Node | undefined): void {
   const storing = node?.file.heldBy('store') ?? null;
@@ -68,8 +65,7 @@ export class SizeGrowth {
     }
     // While the size may be too large, READs at EOF wait for this reply with their page locked.
     if (attr.size <= file.sizeMin || attr.size < file.sizeMax || r.sizeRaised) return undefined;
-    const truncatedMs = file.truncate?.repliedMs ?? -Infinity;
-    if (this.clock.monotonicMs() - truncatedMs < TRUNCATE_RETURN_MS) return undefined;
+    if (file.isTruncating(this.clock.monotonicMs())) return undefined;
     // An ignored reply would leave permission checks with the old mode and owner.
     if (!file.hasAccessOf(attr)) return undefined;
     const changing = file.heldBy('store') ?? file.heldBy('write');

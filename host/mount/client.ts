@@ -30,13 +30,15 @@ import { MemberConnections } from '../net/member_messages.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {
   EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_DEVICE_SIZES,
-  NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD, NET_CMD_SYNC_LOG_LEASE, U64, commandName,
-  decode, encode,
+  NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD, NET_CMD_PUSH_SIZE,
+  NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
 } from '../net/messages.js';
 import { KEY_MISMATCH, KEY_NOT_OFFERED, serverLacksKey } from '../net/key/cluster_key.js';
 import type { ClientIdentity } from '../net/net_client.js';
 import { NetClient } from '../net/net_client.js';
 import type { NetRequest } from '../net/peer.js';
+import type { PushedSize } from '../net/size_messages.js';
+import { PushedSizeCodec } from '../net/size_messages.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
@@ -70,6 +72,8 @@ export interface ServerRequests {
   openInoMap(args: F.OpenInoMapArgs): F.OpenInoMap;
   /** The current sizes. Required with `identity.growth`. */
   deviceSizes?(): DeviceSizes;
+  /** Another mount has extended a file. Required with `identity.sizes`. Never rejects. */
+  sizePushed?(pushed: PushedSize): Promise<void>;
 }
 
 export interface FoundServer extends Endpoint {
@@ -344,6 +348,24 @@ export class Client {
     return this.call(NET_CMD_GROW_VOLUME, F.NetResizeDevices, totals, GrowthReportCodec, true);
   }
 
+  /** Whether the last server that accepted us forwards sizes, and we are not leaving. */
+  get pushesSizes(): boolean {
+    return this.conn.serverHasSizes && !this.conn.farewell;
+  }
+
+  /** Resolves when the other mounts have the size, or when no server can tell them. */
+  async pushSize(pushed: PushedSize): Promise<void> {
+    while (this.pushesSizes) {
+      try {
+        await this.call(NET_CMD_PUSH_SIZE, PushedSizeCodec, pushed, EMPTY, true);
+        return;
+      } catch (e) {
+        // A new server gets it again, if it knows the command. Other errors end the mount.
+        if (asScoutfsError(e).errno !== 'ECONNRESET') return;
+      }
+    }
+  }
+
   statfs(): Promise<F.NetStatfs> {
     return this.call(F.NET_CMD_STATFS, EMPTY, null, F.NetStatfs);
   }
@@ -479,6 +501,12 @@ export class Client {
         const sizes = handlers.deviceSizes?.();
         if (sizes === undefined) throw errnoError('EBADMSG', 'GET_DEVICE_SIZES was not negotiated');
         r.respond(null, encode(DeviceSizesCodec, sizes));
+        break;
+      }
+      case NET_CMD_PUSH_SIZE: {
+        const raising = handlers.sizePushed?.(decode(PushedSizeCodec, r.payload));
+        if (raising === undefined) throw errnoError('EBADMSG', 'PUSH_SIZE was not negotiated');
+        void raising.then(() => { r.respond(null); });
         break;
       }
       default:

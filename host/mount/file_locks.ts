@@ -51,6 +51,8 @@ export interface FileLockDeps {
   send(request: FileLockRequest, respond: Respond): void;
   /** Makes all earlier changes of this mount durable. */
   sync(): Promise<void>;
+  /** The same with the file's mapped pages; null if no other mount can depend on those. */
+  publish?(ino: number): Promise<void> | null;
 }
 
 /** The system call that wants a lock. */
@@ -224,6 +226,8 @@ export class FileLockClient {
       }
       if (lock.mode === FileLockMode.exclusive || owner.epoch !== epoch) return;
       this.checkSplit(owner, lock);
+      const publishing = this.publish(owner, lock);
+      if (publishing !== null) await publishing;
       if (commitsBeforeUnlock(owner, lock)) await this.commit(owner);
       checkAlive(caller);
       if (owner.epoch === epoch) await this.lower(owner, lock);
@@ -353,6 +357,10 @@ export class FileLockClient {
     await this.raise(owner, lock, waits, caller);
   }
 
+  private publish(owner: Owner, range?: LockRange): Promise<void> | null {
+    return hasExclusive(owner, range) ? this.d.publish?.(owner.lock.ino) ?? null : null;
+  }
+
   private async commit(owner: Owner): Promise<void> {
     await this.d.sync();
     owner.synced = false;
@@ -373,7 +381,9 @@ export class FileLockClient {
     owner.users++;
     for (const handle of owner.handles) this.removeHandle(owner, handle);
     try {
-      await (commitsBeforeUnlock(owner) ? this.commitAndUnlock(owner) : this.unlock(owner));
+      const commits = [this.publish(owner), commitsBeforeUnlock(owner) ? this.d.sync() : null]
+        .filter((commit) => commit !== null);
+      await (commits.length > 0 ? this.unlockAfter(owner, Promise.all(commits)) : this.unlock(owner));
     } finally {
       owner.users--;
       this.settle(owner);
@@ -386,9 +396,8 @@ export class FileLockClient {
   }
 
   /** If the commit fails, so does the mount. It keeps the locks until it is fenced. */
-  private async commitAndUnlock(owner: Owner): Promise<void> {
+  private async unlockAfter(owner: Owner, committed: Promise<unknown>): Promise<void> {
     const { closing } = owner.file;
-    const committed = this.d.sync();
     const unlocked = committed.then(() => this.unlock(owner));
     const closed = committed.catch(() => undefined).then(() => { closing.delete(closed); });
     closing.add(closed);

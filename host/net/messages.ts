@@ -42,6 +42,9 @@ export const SYNC_LOG_LEASE_MS = 500;
 export const NET_CMD_GROW_VOLUME = 132;
 export const NET_CMD_GET_DEVICE_SIZES = 133;
 export const GREETING_FLAG_GROWTH = 1n << 35n;
+/** Our command for the size of a file that other mounts have open, and its greeting flag. */
+export const NET_CMD_PUSH_SIZE = 134;
+export const GREETING_FLAG_SIZES = 1n << 36n;
 const LOCK_MODE_LAST = F.LOCK_WRITE_ONLY;
 
 /** A codec for a payload. `sizeOf` is the exact encoded length of a value. */
@@ -182,6 +185,7 @@ const OURS: ReadonlyMap<number, Command> = new Map([
   [NET_CMD_SYNC_LOG_LEASE, command('SYNC_LOG_LEASE', 'client', 0, 8)],
   [NET_CMD_GROW_VOLUME, command('GROW_VOLUME', 'client', 16, -1)],
   [NET_CMD_GET_DEVICE_SIZES, command('GET_DEVICE_SIZES', 'server', 0, 16, 'shutdown')],
+  [NET_CMD_PUSH_SIZE, command('PUSH_SIZE', 'both', 32, 0, 'shutdown')],
 ]);
 
 /** One of upstream's commands or ours; undefined for an unknown number. */

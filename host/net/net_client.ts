@@ -18,7 +18,7 @@ import { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
 import {
   COMMANDS, GREETING_FLAG_FILE_LOCKS, GREETING_FLAG_GROWTH, GREETING_FLAG_HOLDS,
-  GREETING_FLAG_MEMBERS, commandName, commandOf, decode, encode, encodeMessage,
+  GREETING_FLAG_MEMBERS, GREETING_FLAG_SIZES, commandName, commandOf, decode, encode, encodeMessage,
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
@@ -36,6 +36,8 @@ export interface ClientIdentity {
   members?: boolean;
   /** wants GROW_VOLUME, and answers GET_DEVICE_SIZES */
   growth?: boolean;
+  /** sends and answers PUSH_SIZE */
+  sizes?: boolean;
 }
 
 export interface ClientHooks {
@@ -71,6 +73,8 @@ export class NetClient {
   serverHasHolds = false;
   /** That server accepts GROW_VOLUME requests. */
   serverHasGrowth = false;
+  /** That server forwards PUSH_SIZE. */
+  serverHasSizes = false;
   /** Our farewell request is outstanding: greetings carry the farewell flag. */
   farewell = false;
   private framed: FramedSocket | null = null;
@@ -147,7 +151,8 @@ export class NetClient {
         | (this.me.fileLocks === true && !isForeign ? GREETING_FLAG_FILE_LOCKS : 0n)
         | (this.me.members === true && !isForeign ? GREETING_FLAG_MEMBERS | GREETING_FLAG_HOLDS
           : 0n)
-        | (this.me.growth === true && !isForeign ? GREETING_FLAG_GROWTH : 0n),
+        | (this.me.growth === true && !isForeign ? GREETING_FLAG_GROWTH : 0n)
+        | (this.me.sizes === true && !isForeign ? GREETING_FLAG_SIZES : 0n),
     });
     framed.write(encodeMessage({
       seq: this.peer.nextSeq++, recvSeq: this.peer.recvSeq, id, cmd: F.NET_CMD_GREETING,
@@ -170,6 +175,7 @@ export class NetClient {
     this.serverHasMembers = (g.flags & GREETING_FLAG_MEMBERS) !== 0n;
     this.serverHasHolds = (g.flags & GREETING_FLAG_HOLDS) !== 0n;
     this.serverHasGrowth = (g.flags & GREETING_FLAG_GROWTH) !== 0n;
+    this.serverHasSizes = (g.flags & GREETING_FLAG_SIZES) !== 0n;
     this.hooks.greeted(g.serverTerm, newServer);
     this.peer.attach(framed);
   }

@@ -13,9 +13,10 @@ import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import {
   LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_GROW_VOLUME, NET_CMD_HOLD,
-  NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
+  NET_CMD_PUSH_SIZE, NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
 } from '../net/messages.js';
 import type { NetRequest } from '../net/peer.js';
+import { PushedSizeCodec } from '../net/size_messages.js';
 import { C } from '../observe/counters.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
@@ -106,6 +107,10 @@ export class Requests {
         return;
       case F.NET_CMD_OPEN_INO_MAP:
         services.omap.request(rid, request, decode(F.OpenInoMapArgs, request.payload).groupNr);
+        return;
+      case NET_CMD_PUSH_SIZE:
+        services.sizes.request(rid, decode(PushedSizeCodec, request.payload),
+          () => { request.respond(null); });
         return;
       case NET_CMD_FILE_LOCK:
         services.fileLocks.request(rid, decode(FileLockRequestCodec, request.payload),

@@ -527,10 +527,11 @@ export class Server {
     const { services, srch, merges, trees, context } = running;
     running.net.reclaim(rid);
     trees.evicted.add(rid);
+    // A process that opens a file next must not take the dead mount's locks for a live user's.
+    services.fileLocks.reclaim(rid);
     await reclaimMount(context, {
       locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
     }, rid);
-    services.fileLocks.reclaim(rid);
     running.holds.release(rid);
     running.known.delete(rid);
     trees.evicted.delete(rid);

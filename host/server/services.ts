@@ -14,8 +14,11 @@ import {
 import { keyBytes } from '../core/keys.js';
 import { StepQueue, TurnBudget } from '../env/turns.js';
 import type { NetServer } from '../net/net_server.js';
-import { LockGrant, LockPlain, LockRecover, decode, encode } from '../net/messages.js';
+import {
+  LockGrant, LockPlain, LockRecover, NET_CMD_PUSH_SIZE, decode, encode,
+} from '../net/messages.js';
 import type { NetRequest, ResponseFn } from '../net/peer.js';
+import { PushedSizeCodec } from '../net/size_messages.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { ServerContext } from './context.js';
 import { FileLockServer } from './file_locks.js';
@@ -23,6 +26,7 @@ import { Liveness } from './liveness.js';
 import { LockServer } from './lock_server.js';
 import { OmapServer } from './omap.js';
 import { RECOV_GREETING, RECOV_LOCKS, type Recovery } from './recov.js';
+import { SizeRelay } from './size_relay.js';
 import { SEQ_AHEAD_MAX } from './untrusted.js';
 
 /** A dummy request for liveness probes; real request ids start at 1. */
@@ -32,6 +36,7 @@ export class ClientServices {
   readonly locks: LockServer<NetRequest>;
   readonly fileLocks: FileLockServer;
   readonly omap: OmapServer<NetRequest>;
+  readonly sizes: SizeRelay;
   private readonly liveness: Liveness;
   /** One for each service, so that long work of one does not delay the others. */
   private readonly queues: StepQueue[] = [];
@@ -84,6 +89,14 @@ export class ClientServices {
       request: (rid, args) => { this.requestOpenMap(rid, args); },
       greetingsOutstanding: () => recovery.pending(RECOV_GREETING),
     }, newQueue());
+    this.sizes = new SizeRelay({
+      receivers: () => net.sizeReceivers(),
+      send: (rid, pushed) => new Promise((done) => {
+        this.request(rid, NET_CMD_PUSH_SIZE, encode(PushedSizeCodec, pushed), () => { done(); },
+          done);
+      }),
+      greetingsOutstanding: () => recovery.pending(RECOV_GREETING),
+    });
   }
 
   /** A client's messages may flow. */
@@ -100,6 +113,7 @@ export class ClientServices {
   /** Every client of the previous server has reported or was reclaimed. */
   recoveryFinished(): void {
     this.omap.recoveryFinished();
+    this.sizes.forwardQueued();
     this.locks.recoveryFinished();
     this.fileLocks.recoveryFinished();
   }
@@ -122,19 +136,25 @@ export class ClientServices {
     });
   }
 
+  /** @param failed called instead of `replied` if no valid response will come */
   private request(rid: bigint, cmd: number, payload: Uint8Array,
-    replied: (payload: Uint8Array) => void): void {
+    replied: (payload: Uint8Array) => void, failed?: () => void): void {
     const open = this.liveness.sent(rid, cmd !== NET_CMD_LOCK);
     const done: ResponseFn = (errno, response) => {
       this.liveness.replied(open);
-      if (errno === null) replied(response);
+      if (errno === null) {
+        replied(response);
+        return;
+      }
       // ENOTCONN means that the client is being reclaimed. Any other error violates the protocol.
-      else if (errno !== 'ENOTCONN') this.net.breakSocket(rid);
+      if (errno !== 'ENOTCONN') this.net.breakSocket(rid);
+      failed?.();
     };
     try {
       this.net.send(rid, cmd, payload, done);
     } catch (e) {
       this.liveness.replied(open);
+      failed?.();
       if (asScoutfsError(e).errno !== 'ENOTCONN') throw e;
     }
   }

@@ -104,6 +104,18 @@ export class SimKernel implements KernelSide {
     return this.nodes.handlesOf(ino);
   }
 
+  raiseSize(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  hasMappedWrites(): boolean {
+    return false;
+  }
+
+  flushMapped(): Promise<void> {
+    return Promise.resolve();
+  }
+
   /** Runs an operation as the channel would. @throws its error */
   async run<T>(fn: (op: Op, call: Call) => T | Promise<T>): Promise<T> {
     const { gate } = this;

@@ -53,6 +53,8 @@ export interface FuseDevice {
   replyFromPool(data: Uint8Array): Promise<number>;
   /** Writes a notification from a thread that may sleep. @returns 0 or a negative errno */
   notify(message: Uint8Array): Promise<number>;
+  /** Like `notify`, but the kernel cannot read the last byte. Absent in a simulated kernel. */
+  notifyUnreadable?(message: Uint8Array): Promise<number>;
   /** Writes a notification that never sleeps. @returns as notify */
   notifySync(message: Uint8Array): number;
   /**

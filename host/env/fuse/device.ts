@@ -73,6 +73,16 @@ const loadSyscalls = lazyBindings((ffi): Syscalls => ({
   loopReady: eventLoopReady(ffi),
 }));
 
+const PROT_NONE = 0;
+const MAP_PRIVATE_ANONYMOUS = 0x22;
+
+/** Nothing in this process may read it. */
+const unreadableByte = lazyBindings((ffi) => {
+  const mmap = ffi.func('long mmap(void *at, size_t len, int prot, int flags, int fd, long off)');
+  const address = BigInt(mmap(null, 1, PROT_NONE, MAP_PRIVATE_ANONYMOUS, -1, 0));
+  return new Uint8Array(ffi.view(address, 1));
+});
+
 /** Shared by both implementations: memory, notifications and shutdown. */
 abstract class BaseDevice implements FuseDevice {
   readonly release = linuxRelease();
@@ -99,6 +109,12 @@ abstract class BaseDevice implements FuseDevice {
 
   notify(message: Uint8Array): Promise<number> {
     return this.writeInPool([message]);
+  }
+
+  notifyUnreadable(message: Uint8Array): Promise<number> {
+    const byte = unreadableByte();
+    if (byte === null) return Promise.resolve(-ERRNO.ENOSYS);
+    return this.writeInPool([message.subarray(0, -1), byte]);
   }
 
   private writeInPool(parts: Uint8Array[]): Promise<number> {

@@ -85,6 +85,10 @@ export class NestedRoot implements FuseDevice {
   catchUp(): void { this.device.catchUp?.(); }
   close(): void { this.device.close(); }
 
+  async notifyUnreadable(message: Uint8Array): Promise<number> {
+    return await this.device.notifyUnreadable?.(message) ?? -ERRNO.ENOSYS;
+  }
+
   /** Rewrites a request in place. @returns its length; 0 if it has been refused */
   private translate(slot: Slot, lenBytes: number): number {
     const { view, bytes } = slot;

@@ -53,6 +53,10 @@ class OlderKernel implements FuseDevice {
   catchUp(): void { this.device.catchUp?.(); }
   close(): void { this.device.close(); }
 
+  async notifyUnreadable(message: Uint8Array): Promise<number> {
+    return await this.device.notifyUnreadable?.(message) ?? -ERRNO.ENOSYS;
+  }
+
   notify(message: Uint8Array): Promise<number> {
     return this.knows(message) ? this.device.notify(message) : Promise.resolve(-ERRNO.EINVAL);
   }
