@@ -66,10 +66,11 @@ export interface InFlight extends Range {
  * A change in progress. READs that would fill the pages of its range wait for it, and
  *   write     so do replies that would raise the size
  *   store     so do those replies, local changes and O_RDWR opens
+ *   shrink    so do direct WRITEs
  *   buffered  nothing else: it is a parked buffered WRITE, whose data a process may have seen
  */
 export interface Hold extends Range {
-  readonly kind: 'write' | 'store' | 'buffered';
+  readonly kind: 'write' | 'store' | 'shrink' | 'buffered';
   readonly done: Promise<void>;
   release(): void;
 }

@@ -4,8 +4,6 @@
  * When the caller next runs after the reply, it drops the range's pages, and zeroes its part of the
  * two pages at its edges (`fuse_file_fallocate` in fs/fuse/file.c). By then, such a page could hold
  * a later write by another mount. The request therefore keeps its lock until the caller is done.
- * No message says when that is. But the caller has little work left and no interruptible sleep, so
- * its state in procfs does.
  *
  * Invariant: a READ whose page the caller may wait for runs under that lock, as it does for a
  * notification (`page_cache.ts`).
@@ -14,7 +12,8 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
-import type { ThreadState } from '../env/os/thread_state.js';
+import type { CallerReturns } from './caller_returns.js';
+import { RETURN_POLL_MS } from './caller_returns.js';
 import type { Channel } from './channel.js';
 import type { Node } from './nodes.js';
 import type { PageCache } from './page_cache.js';
@@ -23,17 +22,9 @@ import type { Range } from './ranges.js';
 import { intersect, merge, offsetInPage, pagesOf } from './ranges.js';
 import type { Request } from './request.js';
 
-const POLL_MS = 1;
-/** A caller that has used this much CPU time since the reply is past the kernel's part. */
-const RETURN_CPU_MS = 10;
-/** The time that a caller in an invisible PID namespace gets. */
-const INVISIBLE_RETURN_MS = 20;
-/** A caller that gets no CPU time must not keep the lock from other mounts indefinitely. */
-const RETURN_MAX_MS = 2000;
-
 export class EdgePages {
   constructor(private readonly channel: Channel, private readonly pages: PageCache,
-    private readonly clock: Clock, private readonly threadStateOf: (tid: number) => ThreadState) {}
+    private readonly clock: Clock, private readonly callers: CallerReturns) {}
 
   /** Call right after the reply. The request must keep its lock until the result resolves. */
   async settle(node: Node, r: Request, offset: BytePos, end: BytePos): Promise<void> {
@@ -51,37 +42,20 @@ export class EdgePages {
   }
 
   /** @returns the pages of the READs that it has admitted */
-  private async awaitReturn(node: Node, { pid: tid, unique }: Request, range: Range):
-  Promise<Range[]> {
-    const { clock } = this;
+  private async awaitReturn(node: Node, r: Request, range: Range): Promise<Range[]> {
     const { file } = node;
     const { changes } = file;
-    const untilMs = clock.monotonicMs() + (tid === 0 ? INVISIBLE_RETURN_MS : RETURN_MAX_MS);
-    const hasReturned = tid === 0 ? (): boolean => false : this.watch(tid, unique);
+    const hasReturned = this.callers.watch(r);
 
     const admitted: Range[] = [];
-    while (clock.monotonicMs() < untilMs) {
-      await clock.sleep(POLL_MS);
-      if (hasReturned()) break;
+    for (;;) {
+      await this.clock.sleep(RETURN_POLL_MS);
+      if (hasReturned()) return admitted;
 
       // An admitted READ would overtake a later change, which the caller cannot be blocking.
       const isUnchanged = file.changes === changes && file.holds.length === 0;
       if (isUnchanged) admitted.push(...this.admitReads(node, range));
     }
-    return admitted;
-  }
-
-  private watch(tid: number, unique: number): () => boolean {
-    const atReply = this.threadStateOf(tid);
-    return () => {
-      if (!atReply.isBusy) return true;
-
-      // Its next READ may wait for this very lock, and a wait for a page is uninterruptible.
-      if ([...this.channel.parked()].some((r) => r.pid === tid && r.unique > unique)) return true;
-
-      const { isBusy, cpuMs } = this.threadStateOf(tid);
-      return !isBusy || cpuMs - atReply.cpuMs >= RETURN_CPU_MS;
-    };
   }
 
   /** Once another mount has asked for the lock, READs are parked with their pages locked. */

@@ -4,17 +4,28 @@
  * The kernel pads the pages of a short READ with zeros, and read(2) copies from them up to the
  * cached size. No message lowers that size. A READ that reaches EOF therefore waits, without its
  * lock and for a limited time, until the cached size is not past EOF. The size is probed only after
- * the file has shrunk. Reasons and limits: docs/decisions/0024.
+ * the file has shrunk.
+ *
+ * Invariants
+ *   - a READ that is known to expose zeros fails instead
+ *   - an open file does not grow until a caller has applied the reply that lowers the size, because
+ *     that caller zeroes the last page from the lower size on
+ *
+ * Reasons and limits: docs/decisions/0024.
  */
 import type { BytePos } from '../core/bytepos.js';
 import { distance, toPos } from '../core/bytepos.js';
 import type { Clock } from '../env/clock.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
+import { S_IFMT, S_IFREG } from '../fs/inode_item.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
+import type { Done } from './arguments.js';
 import { op } from './arguments.js';
+import type { CallerReturns } from './caller_returns.js';
 import type { Node } from './nodes.js';
+import type { PageCache } from './page_cache.js';
 import { PAGE_BYTES } from './ranges.js';
 import type { Request } from './request.js';
 
@@ -22,28 +33,56 @@ import type { Request } from './request.js';
 const SIZE_POLLS_MAX = 64;
 /** The limit for a READ that blocks a notification, and so possibly other mounts. */
 const DRAIN_SIZE_POLLS_MAX = 16;
-/** How long a writer may take to be scheduled after the reply to its WRITE. */
-const WRITER_WAKEUP_MS = 20;
+/** In `Request.sizePolls`: the kernel's size cannot be probed. */
+const UNKNOWN = Infinity;
 
 export class EofReads {
   /** Probes in progress. Each resolves to whether it could read the size. */
   private readonly probes = new Map<Node, Promise<boolean>>();
   /** Nodes for which the kernel is being made to fetch new attributes. */
   private readonly refreshing = new Set<Node>();
-  /** The time until which the kernel may still adopt a size that the file never had. */
-  private readonly unsettledUntilMs = new WeakMap<Node, number>();
+  /** Whether a writer has returned that makes the kernel adopt a size that the file never had. */
+  private readonly writers = new WeakMap<Node, () => boolean>();
 
   constructor(private readonly vfs: VfsOps, private readonly kernel: KernelSizes,
-    private readonly clock: Clock) {}
+    private readonly clock: Clock, private readonly callers: CallerReturns,
+    private readonly pages: PageCache) {}
 
   /** Whether a READ at EOF is waiting for the kernel to fetch the file's size. */
   isRefreshing(node: Node): boolean {
     return this.refreshing.has(node);
   }
 
-  /** Records an append that the kernel issued for an offset past EOF. */
-  noteAppendPastEof(node: Node): void {
-    this.unsettledUntilMs.set(node, this.clock.monotonicMs() + WRITER_WAKEUP_MS);
+  /** Call in the tick of an append that the kernel issued past EOF, and after its reply. */
+  noteAppendPastEof(r: Request, node: Node, end: BytePos): void {
+    node.file.mayRaise(end);
+    const { unique } = r;
+    // A writer that is blocked on a page is in its next call, unless `awaitProbe` frees it.
+    const hasReturned = r.replied ? this.callers.watch(r, false)
+      : (): boolean => r.unique !== unique || r.replied;
+    this.writers.set(node, hasReturned);
+  }
+
+  /** Call after a reply with attributes. The request must keep its lock until it is done. */
+  afterReply(r: Request, node: Node | undefined): Done {
+    const { size } = r.entry.attr;
+    if (node?.drainedOpen !== true || r.replyIgnored || size >= node.file.sizeMax) return undefined;
+    if ((r.entry.attr.mode & S_IFMT) !== S_IFREG) return undefined;
+
+    r.hold = node.file.hold('shrink');
+    const hasReturned = this.callers.watch(r);
+    // During a truncate the kernel ignores replies, so the caller could wait for a READ at EOF.
+    const isDone = (): boolean => this.pages.hasParkedTruncate(node) || hasReturned();
+    return this.callers.until(isDone).then(() => {
+      // Otherwise each further reply would count as one that lowers the size.
+      if (!this.probes.has(node)) this.probes.set(node, this.probe(node, r.pid, size, 0));
+    });
+  }
+
+  /** Call before a direct WRITE. @throws Wait for the callers of `afterReply` */
+  requireApplied(node: Node): void {
+    const shrinking = node.file.heldBy('shrink');
+    if (shrinking !== null) throw new Wait(shrinking);
   }
 
   /**
@@ -63,21 +102,29 @@ export class EofReads {
 
   private awaitProbe(r: Request, node: Node, size: BytePos, lenBytes: number): void {
     // The kernel retries with only the page that a process needs.
-    if (r.duringDrain && lenBytes > PAGE_BYTES) throw errnoError('EAGAIN');
-    if (r.sizePolls >= (r.duringDrain ? DRAIN_SIZE_POLLS_MAX : SIZE_POLLS_MAX)) return;
+    const isInTheWay = r.duringDrain || this.writers.has(node);
+    if (isInTheWay && lenBytes > PAGE_BYTES) throw errnoError('EAGAIN');
+    if (r.sizePolls === UNKNOWN) return;
+    if (r.sizePolls >= (r.duringDrain ? DRAIN_SIZE_POLLS_MAX : SIZE_POLLS_MAX)) {
+      throw errnoError('EIO', 'the kernel keeps the size from before a truncate; read it again');
+    }
+    // Another thread's probe fails if that thread has no descriptor of the file.
+    const isOwn = !this.probes.has(node);
     const probe = this.probes.get(node) ?? this.probe(node, r.pid, size, r.sizePolls);
     this.probes.set(node, probe);
     r.sizePolls++;
-    throw new Wait(probe.then((seen) => { if (!seen) r.sizePolls = SIZE_POLLS_MAX; }),
+    throw new Wait(probe.then((seen) => { if (isOwn && !seen) r.sizePolls = UNKNOWN; }),
       { unlock: true, uninterruptible: true });
   }
 
   /** Lowers `sizeMax` to the kernel's size. If that is too large, starts a refresh and sleeps. */
   private async probe(node: Node, pid: number, size: BytePos, nr: number): Promise<boolean> {
-    const startMs = this.clock.monotonicMs();
+    const writer = this.writers.get(node);
+    const hasReturned = writer?.() === true;
     node.file.beginProbe(size);
     const seen = await this.kernel.probe(pid, node.ino);
-    const settled = seen !== null && startMs >= (this.unsettledUntilMs.get(node) ?? 0);
+    if (hasReturned && this.writers.get(node) === writer) this.writers.delete(node);
+    const settled = seen !== null && !this.writers.has(node);
     node.file.endProbe(settled ? toPos(seen.size) : null);
     if (seen !== null && seen.size > size && !this.refreshing.has(node)) {
       this.refreshing.add(node);

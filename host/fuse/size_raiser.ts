@@ -10,6 +10,7 @@
  *     response to a mount that has pushed it
  *   - nothing waits for the end of a STORE, whose page can be locked by a READ that waits for the
  *     pushing mount's lock
+ *   - no STORE follows a truncate that has not returned (`size_growth.ts`)
  *
  * Reasons and limits: docs/decisions/0024.
  */
@@ -27,6 +28,7 @@ import type { PushedSize } from '../net/size_messages.js';
 import { ERRNO } from '../observe/errors.js';
 import { Gate } from '../util/async.js';
 import { op } from './arguments.js';
+import type { CallerReturns } from './caller_returns.js';
 import type { Node } from './nodes.js';
 import { rangeOf } from './page_cache.js';
 import { OP, storeMessage } from './protocol.js';
@@ -46,6 +48,7 @@ export interface SizeRaiserDeps {
   clock: Clock;
   vfs: VfsOps;
   kernel: KernelSizes;
+  callers: CallerReturns;
   parked(): Iterable<Request>;
 }
 
@@ -79,6 +82,12 @@ export class SizeRaiser {
     // The kernel ignores a reply that a STORE overtakes, and then checks the old permissions.
     if (!node.file.hasPermissionsOf(pushed)) return;
 
+    if (this.isTruncating(node) && !await this.truncateReturns(node, false)) {
+      // It waits for a READ, and so for the lock.
+      void this.raiseAfterTruncate(node, size);
+      return;
+    }
+
     // Each STORE to a locked page occupies a thread. Its READ raises the size before it returns.
     const locker = this.lockerOf(node, size);
     const isBusy = this.stores.size >= this.threads / 2 || this.storeOf(node, 0) !== undefined;
@@ -104,7 +113,36 @@ export class SizeRaiser {
     if (locker !== undefined && mayWaitLong(locker)) return;
 
     r.raisedSize = size;
-    throw new Wait(this.storeOf(node, size)?.raised ?? this.raise(node, size));
+    const raise = (): Promise<void> => this.storeOf(node, size)?.raised ?? this.raise(node, size);
+    if (!this.isTruncating(node)) throw new Wait(raise());
+
+    // A truncate that is blocked drops the pages of this READ again.
+    throw new Wait(this.truncateReturns(node, false).then((has) => (has ? raise() : undefined)));
+  }
+
+  private isTruncating({ file }: Node): boolean {
+    return file.isTruncating(this.d.clock.monotonicMs());
+  }
+
+  /** Waits for the last truncate. @returns false if it is blocked, or another one has begun */
+  private async truncateReturns({ file }: Node, waitsForPages: boolean): Promise<boolean> {
+    const { truncate } = file;
+    if (truncate === null) return true;
+
+    const { callers } = this.d;
+    await callers.until(callers.watch({ pid: truncate.tid, unique: 0 }, waitsForPages));
+    if (file.truncate === truncate && !callers.isBlocked(truncate.tid)) file.truncate = null;
+    return file.truncate === null;
+  }
+
+  private async raiseAfterTruncate(node: Node, size: BytePos): Promise<void> {
+    const { changes } = node.file;
+    const hasReturned = await this.truncateReturns(node, true);
+    if (!hasReturned || node.file.changes !== changes || size <= node.file.sizeMin) return;
+
+    await this.raise(node, size);
+    // No lock has kept other mounts from truncating the file meanwhile.
+    node.file.mayLower(0);
   }
 
   private storeOf(node: Node, sizeMin: BytePos): Store | undefined {
@@ -129,9 +167,7 @@ export class SizeRaiser {
       this.stores.delete(store);
     });
     store.raised = this.isSet(store, returned).then((isSet) => {
-      // A truncate that has not returned will set its own size.
-      const isStable = file.changes === changes && !file.isTruncating(this.d.clock.monotonicMs());
-      if (isSet && isStable) file.raise(size);
+      if (isSet && file.changes === changes) file.raise(size);
     });
     return store.raised;
   }

@@ -383,7 +383,8 @@ export class FileLockClient {
     try {
       const commits = [this.publish(owner), commitsBeforeUnlock(owner) ? this.d.sync() : null]
         .filter((commit) => commit !== null);
-      await (commits.length > 0 ? this.unlockAfter(owner, Promise.all(commits)) : this.unlock(owner));
+      if (commits.length === 0) await this.unlock(owner);
+      else await this.unlockAfter(owner, Promise.all(commits));
     } finally {
       owner.users--;
       this.settle(owner);

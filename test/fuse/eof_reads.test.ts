@@ -5,6 +5,7 @@
 import t from 'tap';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import { NOTIFY, OP, O_APPEND, O_RDWR } from '../../host/fuse/protocol.js';
+import { ERRNO } from '../../host/observe/errors.js';
 import type { body } from './simdevice.js';
 import { O_WRONLY, simSession } from './simsession.js';
 
@@ -68,11 +69,11 @@ t.test('a READ waits until the kernel has seen a truncate', async (t) => {
 });
 
 t.test('the wait of a READ for a truncate has a time limit', async (t) => {
-  for (const [size, limitMs] of [[100n, 2100], [null, 1]] as const) {
+  for (const [size, limitMs, want] of [[100n, 2100, ERRNO.EIO], [null, 1, 10]] as const) {
     const f = await served();
     f.kernel.size = size;
     f.cut(10n);
-    t.equal(await f.read()(limitMs), 10, `a size that stays ${size}`);
+    t.equal(await f.read()(limitMs), want, `a size that stays ${size}`);
   }
 });
 

@@ -10,12 +10,15 @@ import { pidPath, readSafe } from './proc.js';
 export interface ThreadState {
   /** It is runnable or in an uninterruptible sleep. False also if it has exited. */
   isBusy: boolean;
+  /** It is in an uninterruptible sleep, such as the wait for a locked page. */
+  isBlocked?: boolean;
   /** 0 on a kernel without CONFIG_SCHED_INFO. */
   cpuMs: number;
 }
 
 export function threadStateOf(tid: number): ThreadState {
-  const isBusy = /\nState:\t[RD]/.test(readSafe(pidPath(tid, 'status')));
+  const state = /\nState:\t(.)/.exec(readSafe(pidPath(tid, 'status')))?.[1];
+  const isBlocked = state === 'D';
   const [cpuNs] = readSafe(pidPath(tid, 'schedstat')).split(' ');
-  return { isBusy, cpuMs: Number(cpuNs) / 1e6 };
+  return { isBusy: isBlocked || state === 'R', isBlocked, cpuMs: Number(cpuNs) / 1e6 };
 }
