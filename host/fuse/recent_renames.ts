@@ -39,7 +39,7 @@ interface Rename {
 /** By directory and old name. A LOOKUP in another directory then does not build a key. */
 type Renames = Map<number, Map<string, Rename>>;
 
-function keyOf({ bytes, off, len }: Name): string {
+export function keyOf({ bytes, off, len }: Name): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1');
 }
 

@@ -1,6 +1,6 @@
 /**
  * Files that are unlinked while open on any mount: their contents remain until the last close. They
- * are then deleted, and the inode count drops.
+ * are then deleted, and the inode count drops. Leases on open files are broken by other mounts.
  *
  * | row of the acceptance catalogue | case |
  * |---|---|
@@ -12,7 +12,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { handMade, openHandle } from '../lib/handles.js';
-import { until } from '../lib/until.js';
+import { SHORT_WAIT_MS, until } from '../lib/until.js';
 import * as c from '../lib/syscalls.js';
 import type { Case, CaseFn } from './kit.js';
 import { forceMerge, getFile, putFile, runCases, size, syncAll } from './kit.js';
@@ -65,6 +65,41 @@ async function holder(x: Case, nr: number, name: string): Promise<{
 }
 
 const CASES: Record<string, CaseFn> = {
+  async 'leases are broken by another mount'(x) {
+    const signals: unknown[] = [];
+    const onSignal = (signal: unknown): void => { signals.push(signal); };
+    process.on('SIGIO', onSignal);
+    const open = (name: string, flags: number): number => {
+      putFile(x.p(0, name), 'old');
+      return c.ok(c.open(x.p(0, name), flags));
+    };
+    const [reader, late] = [open('read', c.O.RDONLY), open('late', c.O.RDONLY)];
+    const writer = open('write', c.O.RDWR);
+    // While a break is pending, F_GETLEASE returns its target.
+    const becomes = (fd: number, type: number, what: string): Promise<void> =>
+      until(() => c.fcntl(fd, c.F.GETLEASE) === type, what, SHORT_WAIT_MS);
+
+    try {
+      c.ok(c.fcntl(reader, c.F.SETLEASE, c.F.RDLCK));
+      c.ok(c.fcntl(writer, c.F.SETLEASE, c.F.WRLCK));
+      getFile(x.p(1, 'write'));
+      await becomes(writer, c.F.RDLCK, 'a read breaks the write lease');
+      x.t.equal(c.fcntl(reader, c.F.GETLEASE), c.F.RDLCK, 'but no read lease');
+
+      putFile(x.p(1, 'read'), 'new');
+      await becomes(reader, c.F.UNLCK, 'a write breaks the read lease');
+
+      putFile(x.p(1, 'late'), 'new');
+      c.ok(c.fcntl(late, c.F.SETLEASE, c.F.RDLCK));
+      putFile(x.p(1, 'late'), 'newer');
+      await becomes(late, c.F.UNLCK, 'a lease that was taken without the lock is broken too');
+      await until(() => signals.length >= 3, 'the holder gets signals', SHORT_WAIT_MS);
+    } finally {
+      for (const fd of [reader, late, writer]) c.close(fd);
+      process.off('SIGIO', onSignal);
+    }
+  },
+
   async 'unlinked on one mount, open on another'(x) {
     for (let i = 0; i < ROUNDS; i++) {
       putFile(x.p(i, 'f'), `text ${i}`);

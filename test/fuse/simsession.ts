@@ -9,7 +9,7 @@ import type { DrainMode } from '../../host/fs/vfs.js';
 import { SET_MODE } from '../../host/fs/vfs.js';
 import { NOTIFY, OP, getNodeId } from '../../host/fuse/protocol.js';
 import { Request } from '../../host/fuse/request.js';
-import type { SessionOptions, SessionParts } from '../../host/fuse/session.js';
+import type { SessionHooks, SessionOptions, SessionParts } from '../../host/fuse/session.js';
 import { FuseSession } from '../../host/fuse/session.js';
 import { MODE_NULL, MODE_WRITE } from '../../host/mount/op.js';
 import { ERRNO } from '../../host/observe/errors.js';
@@ -20,12 +20,13 @@ export const [ROOT, O_WRONLY] = [1, 1];
 
 /** The file is `f` in the root, and empty. @param isOld the kernel has the features of Linux 6.1 */
 export async function simSession(sizes: KernelSizes, isOld = false,
-  extra: SessionOptions & Partial<SessionParts> = {}) {
+  extra: SessionOptions & Partial<SessionParts & Pick<SessionHooks, 'log'>> = {}) {
   const [device, clock] = [new SimDevice(), new SimClock()];
   const vfs = Object.assign(new MemFs(), { flush: () => undefined });
   const session = new FuseSession(
     { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false, ...extra },
-    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } }, extra);
+    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: extra.log ?? ((m) => { t.fail(m); }) },
+    extra);
   session.start();
   if (isOld) device.onNotify = (code) => (code >= NOTIFY.INC_EPOCH ? -ERRNO.EINVAL : 0);
   device.request(OP.INIT, 2, 0,
