@@ -8,6 +8,9 @@
  * So the LOOKUP of the old name waits while a child process looks up the new one. It then fails
  * with EINTR: ENOENT would invalidate the moved dentry, and the old inode would be a stale result.
  *
+ * The new path can lead through a name that is itself waiting, as when two directories have swapped
+ * names. The dentry then first moves to a temporary name beside the old one, which the volume lacks.
+ *
  * Invariants
  *   - while a mount may be below a dentry, a LOOKUP of its name gets the same inode, EINTR or
  *     ENOMEM, unless the mount point has been removed
@@ -56,6 +59,8 @@ export interface NestedMountParts {
 export class NestedMounts {
   /** What the LOOKUPs of an outdated name wait for. It resolves if they may get their result. */
   private readonly checks = new Map<Link, Promise<void>>();
+  /** The directories that are moving to a temporary name, by parent inode and that name. */
+  private readonly temporary = new Map<string, number>();
 
   constructor(private readonly names: DirectoryNames, private readonly parts: NestedMountParts) {}
 
@@ -63,7 +68,9 @@ export class NestedMounts {
   lookup(r: Request): void {
     const { vfs, nodes } = this.parts;
     try {
-      vfs.lookup(op(r), r, r.nodeid, r.name, r.entry);
+      const moving = this.temporary.size > 0 ? this.movingTo(r) : undefined;
+      if (moving === undefined) vfs.lookup(op(r), r, r.nodeid, r.name, r.entry);
+      else vfs.byNumber(op(r), r, moving, r.entry);
     } catch (e) {
       throw this.harmless(r, e);
     }
@@ -75,6 +82,11 @@ export class NestedMounts {
     if (r.entry.ino !== 0) nodes.settle(nodes.obtain(r.entry.ino));
     op(r).unlockAll();
     throw new Wait(this.checks.getOrInsertComputed(link, () => this.check(link)));
+  }
+
+  /** Only for root, because the name can bypass the permissions of a removed parent. */
+  private movingTo(r: Request): number | undefined {
+    return r.uid === 0 ? this.temporary.get(`${r.nodeid}/${keyOf(r.name)}`) : undefined;
   }
 
   /** Replaces an error, or that of a wait, if it would detach a mount. */
@@ -116,14 +128,29 @@ export class NestedMounts {
 
   private async move(old: Link): Promise<void> {
     const moved = new Set<number>();
+    const displaced: string[] = [];
     for (let ino; (ino = await this.firstToMove((link) => link === old)) !== null;) {
       if (moved.has(ino)) throw errnoError('EBUSY', 'the directory has been renamed again');
       moved.add(ino);
-      await this.parts.kernel.lookUp(await this.pathOf(ino));
+
+      const path = await this.pathOf(ino);
+      const isBlocked = this.names.along(path).some((link) => this.checks.has(link));
+      await (isBlocked ? this.moveAside(ino, old.parent.ino) : this.parts.kernel.lookUp(path));
+      if (isBlocked) displaced.push(path);
     }
 
     await this.parts.clock.sleep(SETTLE_MS);
     this.names.remove(old);
+
+    // A temporary name protects its mounts like any outdated one, so a failure is harmless.
+    for (const path of displaced) this.parts.kernel.lookUp(path).catch(() => undefined);
+  }
+
+  private async moveAside(ino: number, parent: number): Promise<void> {
+    const name = `.scoutfs-moving-${ino}`;
+    const [key, path] = [`${parent}/${name}`, await this.pathIn(parent, name)];
+    this.temporary.set(key, ino);
+    await this.parts.kernel.lookUp(path).finally(() => this.temporary.delete(key));
   }
 
   private async pause(link: Link, error: unknown): Promise<void> {
@@ -160,11 +187,13 @@ export class NestedMounts {
 
   /** @throws ENOENT if a rename or removal overlaps */
   private async pathOf(ino: number): Promise<string> {
-    if (ino === ROOT_INO) return '';
-
     const parent = await this.parentOf(ino);
     if (parent === null) throw errnoError('ENOENT');
-    return `${await this.pathOf(parent)}/${await this.nameIn(parent, ino)}`;
+    return this.pathIn(parent, await this.nameIn(parent, ino));
+  }
+
+  private async pathIn(parent: number, name: string): Promise<string> {
+    return parent === ROOT_INO ? name : `${await this.pathOf(parent)}/${name}`;
   }
 
   /** @returns null if the directory has been removed */

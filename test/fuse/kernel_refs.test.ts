@@ -28,8 +28,8 @@ async function withMount() {
       },
       lookUp(path) {
         if (!kernel.canMove) return Promise.reject(errnoError('EIO'));
-        sim.send(1, OP.LOOKUP, ROOT, path.slice(1));
-        kernel.points = [path.slice(1)];
+        sim.send(1, OP.LOOKUP, ROOT, path);
+        kernel.points = [path];
         return Promise.resolve();
       },
     } });

@@ -4,9 +4,10 @@
  */
 import * as fs from 'node:fs';
 import { posix } from 'node:path';
+import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { O_NOFOLLOW, O_NONBLOCK, O_PATH } from '../arch.js';
-import { realClock, sleepSync } from '../clock.js';
+import { realClock } from '../clock.js';
 import { cloneDetached } from '../os/detached_mount.js';
 import type { MountEntry } from '../os/mount_table.js';
 import { deviceOf, isBelow } from '../os/mount_table.js';
@@ -17,12 +18,12 @@ import { namespaceTables } from './kernel_refs.js';
 const { O_DIRECTORY, O_RDONLY } = fs.constants;
 /** Breaks leases as O_WRONLY does, but causes neither ETXTBSY nor a close-write event. */
 const O_IOCTL_ONLY = 3;
-const RETRY_MAX_MS = 5000;
+const LOOKUP_MAX_MS = 10_000;
 const RETRY_DELAY_MS = 5;
 
 const pathOf = (fd: number): string => `/proc/self/fd/${fd}`;
-const openDir = (path: string): number =>
-  fs.openSync(Buffer.from(path, 'latin1'), O_PATH | O_DIRECTORY | O_NOFOLLOW);
+const openDir = (path: string): Promise<number> =>
+  promisify(fs.open)(Buffer.from(path, 'latin1'), O_PATH | O_DIRECTORY | O_NOFOLLOW);
 
 /** A clone has no nested mounts that hide directories, and does not make umount(2) fail. */
 function cloneIfPossible(fd: number): number {
@@ -45,32 +46,38 @@ Promise<{ fd: number; root: string }> {
       .sort((a, b) => a.dir.length - b.dir.length);
 
     for (const mount of mounts) {
-      const path = Buffer.from(`${dir}/root${mount.dir}/.\0`, 'latin1');
-      const stat = await cachedStat(path).catch(() => null);
+      const path = `${dir}/root${mount.dir}/.`;
+      const stat = await cachedStat(Buffer.from(`${path}\0`, 'latin1')).catch(() => null);
       if (stat?.mountId !== mount.id || stat.device !== deviceOf(connection).join(':')) continue;
 
-      return { fd: cloneIfPossible(openDir(`${dir}/root${mount.dir}/.`)), root: mount.root };
+      return { fd: cloneIfPossible(await openDir(path)), root: mount.root };
     }
   }
   throw errnoError('ENOENT', 'the volume has no suitable mount point');
 }
 
-/** ESTALE: the old parent of a moved dentry is locked. EINTR: another dentry has to move first. */
-function openChild(parent: number, name: string): number {
-  for (const endMs = realClock.monotonicMs() + RETRY_MAX_MS;;) {
+/** After ESTALE the old parent of the dentry was locked. Node itself retries after EINTR. */
+async function openChild(parent: number, name: string): Promise<number> {
+  for (;;) {
     try {
-      return openDir(`${pathOf(parent)}/${name}`);
+      return await openDir(`${pathOf(parent)}/${name}`);
     } catch (e) {
-      const isTransient = ['ESTALE', 'EINTR'].includes(asScoutfsError(e).errno);
-      if (!isTransient || realClock.monotonicMs() > endMs) throw e;
+      if (asScoutfsError(e).errno !== 'ESTALE') throw e;
     }
-    sleepSync(RETRY_DELAY_MS);
+    await realClock.sleep(RETRY_DELAY_MS);
   }
 }
 
 async function lookUp(connection: number, path: string): Promise<void> {
-  const { fd, root } = await openMount(connection, (mount) => isBelow(path, mount.root));
-  posix.relative(root, path).split('/').reduce(openChild, fd);
+  // An exit would wait for the thread that is still in open(2).
+  realClock.after(LOOKUP_MAX_MS, () => {
+    fs.writeSync(process.stderr.fd, 'the lookup of the new name has timed out\n');
+    process.kill(process.pid, 'SIGKILL');
+  });
+
+  const mount = await openMount(connection, ({ root }) => isBelow(path, root));
+  let { fd } = mount;
+  for (const name of posix.relative(mount.root, path).split('/')) fd = await openChild(fd, name);
 }
 
 async function breakLeases(connection: number, opens: readonly Lease[]): Promise<void> {
