@@ -9,7 +9,7 @@
  * with EINTR: ENOENT would invalidate the moved dentry, and the old inode would be a stale result.
  *
  * The new path can lead through a name that is itself waiting, as when two directories have swapped
- * names. The dentry then first moves to a temporary name beside the old one, which the volume lacks.
+ * names. The dentry then first moves to a temporary name, which exists only in the kernel.
  *
  * Invariants
  *   - while a mount may be below a dentry, a LOOKUP of its name gets the same inode, EINTR or

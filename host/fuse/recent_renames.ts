@@ -39,8 +39,11 @@ interface Rename {
 /** By directory and old name. A LOOKUP in another directory then does not build a key. */
 type Renames = Map<number, Map<string, Rename>>;
 
+/** The name in latin1. A Buffer would take as long as the rest of a LOOKUP. */
 export function keyOf({ bytes, off, len }: Name): string {
-  return Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1');
+  const codes = new Array<number>(len);
+  for (let i = 0; i < len; i++) codes[i] = bytes[off + i] ?? 0;
+  return String.fromCharCode(...codes);
 }
 
 /** Whether a LOOKUP has found what a rename leaves behind: nothing, or a whiteout. */
