@@ -10,35 +10,36 @@ import type { body } from './simdevice.js';
 import { O_WRONLY, simSession } from './simsession.js';
 
 const PAGE = 4096;
-const TID = 4242;
+const [TID, OTHER_TID] = [4242, 4343];
 
 /** A served file of 100 bytes. `kernel.size` null: the caller cannot be looked at. */
-async function served() {
+async function served(extra = {}) {
   const kernel = { size: 100n as bigint | null, looks: 0, refreshes: 0 };
   const refresh = () => new Promise(() => { kernel.refreshes++; });
   const look = () => {
     kernel.looks++;
     return Promise.resolve(kernel.size === null ? null : { size: kernel.size, refresh });
   };
-  const { device, vfs, ino, send, lastUnique, loseLock, appendDirectly } =
-    await simSession({ probe: look });
+  const { device, vfs, ino, send, lastUnique, loseLock, appendDirectly, truncateDirectly } =
+    await simSession({ probe: look }, false, extra);
   /** @returns a function that advances time and gives the reply's length, its error or 'waits' */
-  const ask = (opcode: number, ...parts: Parameters<typeof body>) => {
-    const answer = send(TID, opcode, ino, ...parts);
+  const askAs = (tid: number, opcode: number, ...parts: Parameters<typeof body>) => {
+    const answer = send(tid, opcode, ino, ...parts);
     return async (afterMs = 0) => {
       const reply = await answer(afterMs);
       return reply === undefined ? 'waits' : reply.error || reply.body.length;
     };
   };
+  const ask = askAs.bind(null, TID);
   const write = (offset: bigint, len: number, flags = 0) =>
     ask(OP.WRITE, 0n, offset, len, 0, 0n, O_WRONLY | flags, 0, Buffer.alloc(len, 'x'));
   write(0n, 100);
   device.notifications.length = 0;
   return {
-    device, kernel, vfs, write, loseLock, appendDirectly,
-    stat: () => ask(OP.GETATTR, 0, 0, 0n),
+    device, kernel, vfs, write, loseLock, appendDirectly, truncateDirectly,
+    stat: (tid = TID) => askAs(tid, OP.GETATTR, 0, 0, 0n),
     openRdwr: () => ask(OP.OPEN, O_RDWR, 0),
-    read: () => ask(OP.READ, 0n, 0n, PAGE, 0, 0n, 0, 0),
+    read: (tid = TID) => askAs(tid, OP.READ, 0n, 0n, PAGE, 0, 0n, 0, 0),
     cut: (size: bigint) => ask(OP.SETATTR, SET_SIZE, 0, 0n, size, new Uint8Array(64)),
     signal: () => ask(OP.INTERRUPT, BigInt(lastUnique())),
     notified: () => device.notifications.splice(0).map((n) => n.code),
@@ -69,7 +70,7 @@ t.test('a READ waits until the kernel has seen a truncate', async (t) => {
 });
 
 t.test('the wait of a READ for a truncate has a time limit', async (t) => {
-  for (const [size, limitMs, want] of [[100n, 2100, ERRNO.EIO], [null, 1, 10]] as const) {
+  for (const [size, limitMs, want] of [[100n, 2100, -ERRNO.EIO], [null, 1, 10]] as const) {
     const f = await served();
     f.kernel.size = size;
     f.cut(10n);
@@ -90,14 +91,28 @@ t.test('a file is truncated during a device read', async (t) => {
 });
 
 t.test('a READ waits after an append that the kernel placed past EOF', async (t) => {
-  const f = await served();
+  const writer = { isBusy: true, cpuMs: 0 };
+  const f = await served({ threadStateOf: () => ({ ...writer }) });
   f.write(500n, 10, O_APPEND);
-  const read = f.read();
-  t.equal(await read(5), 'waits', 'although it has not yet');
+  const read = f.read(OTHER_TID);
+  t.equal(await read(200), 'waits', 'although the writer has not raised the size yet');
   f.kernel.size = 510n;
+  writer.isBusy = false;
   t.equal(await read(100), 'waits');
   f.kernel.size = 110n;
   t.equal(await read(100), 110);
+});
+
+t.test('a file does not grow until a caller has applied its lower size', async (t) => {
+  const caller = { isBusy: true, cpuMs: 0 };
+  const f = await served({ threadStateOf: () => ({ ...caller }) });
+  await f.loseLock();
+  f.truncateDirectly(10);
+  t.equal(await f.stat(OTHER_TID)(), 104);
+  const write = f.write(100n, 10, O_APPEND);
+  t.equal(await write(200), 'waits', 'the caller would zero the appended bytes');
+  caller.isBusy = false;
+  t.equal(await write(5), 8);
 });
 
 t.test('a zero-padded page is invalidated before the file grows over it', async (t) => {
