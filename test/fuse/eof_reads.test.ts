@@ -71,7 +71,7 @@ t.test('a READ waits until the kernel has seen a truncate', async (t) => {
 
 t.test('the wait of a READ for a truncate has a time limit', async (t) => {
   for (const [size, limitMs, want] of [[100n, 2100, -ERRNO.EIO], [null, 1, 10]] as const) {
-    const f = await served();
+    const f = await served({ log: (line: string) => t.match(line, /size from before a truncate/) });
     f.kernel.size = size;
     f.cut(10n);
     t.equal(await f.read()(limitMs), want, `a size that stays ${size}`);

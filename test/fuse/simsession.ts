@@ -23,6 +23,7 @@ export async function simSession(sizes: KernelSizes, isOld = false,
   extra: SessionOptions & Partial<SessionParts & Pick<SessionHooks, 'log'>> = {}) {
   const [device, clock] = [new SimDevice(), new SimClock()];
   const vfs = Object.assign(new MemFs(), { flush: () => undefined });
+  const fail = (message: string) => { t.fail(message); };
   const session = new FuseSession(
     { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false, ...extra },
     { end: () => undefined, fatal: (m) => { t.fail(m); }, log: extra.log ?? ((m) => { t.fail(m); }) },
@@ -48,6 +49,10 @@ export async function simSession(sizes: KernelSizes, isOld = false,
     },
     truncateDirectly: (size: number) => {
       vfs.setattr(op, call, ino, { ...call.set, valid: SET_SIZE, size }, call.entry);
+    },
+    attrDirectly: () => {
+      vfs.getattr(op, call, ino, call.entry);
+      return { ...call.entry.attr };
     },
     lastUnique: () => last,
     loseLock: (from: DrainMode = MODE_WRITE) => session.drain.drain(0, from, MODE_NULL),
