@@ -26,8 +26,7 @@ export async function simSession(sizes: KernelSizes, isOld = false,
   const fail = (message: string) => { t.fail(message); };
   const session = new FuseSession(
     { device, clock, vfs, ops: memOps, caching: memCaching, sizes, isDying: () => false, ...extra },
-    { end: () => undefined, fatal: (m) => { t.fail(m); }, log: extra.log ?? ((m) => { t.fail(m); }) },
-    extra);
+    { end: () => undefined, fatal: fail, log: extra.log ?? fail }, extra);
   session.start();
   if (isOld) device.onNotify = (code) => (code >= NOTIFY.INC_EPOCH ? -ERRNO.EINVAL : 0);
   device.request(OP.INIT, 2, 0,
