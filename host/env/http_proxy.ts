@@ -50,6 +50,8 @@ export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: numbe
   const connecting = new http.Agent(connectOptions);
   const startTls = (agent as unknown as { createConnection(options: object): Duplex })
     .createConnection.bind(agent);
+  /** Tunnels that neither agent may own yet. */
+  const tunnels = new Set<Duplex>();
   const destroy = agent.destroy.bind(agent);
   Object.assign(agent, {
     createConnection(options: { host: string; port: number }, done: Connected): void {
@@ -62,6 +64,7 @@ export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: numbe
       request.on('connect', ({ statusCode = 0 }, socket) => {
         clearTimeout(timer);
         if (statusCode >= 200 && statusCode < 300) {
+          tunnels.add(socket.once('close', () => tunnels.delete(socket)));
           afterHandshake(startTls({ ...options, socket }), timeoutMs, done);
         } else {
           socket.destroy();
@@ -71,6 +74,7 @@ export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: numbe
     },
     destroy(): void {
       connecting.destroy();
+      for (const socket of tunnels) socket.destroy();
       destroy();
     },
   });

@@ -30,6 +30,7 @@ import type { BytePos } from '../core/bytepos.js';
 import { addPos, maxPos, minPos } from '../core/bytepos.js';
 import type { Attr, WriteIn } from '../fs/vfs.js';
 import { assert } from '../observe/errors.js';
+import type { Caller } from './caller_returns.js';
 import type { KernelFeatures } from './kernel_features.js';
 import type { Range } from './ranges.js';
 import {
@@ -112,6 +113,10 @@ export class CachedFile {
   truncate: { readonly tid: number; readonly repliedMs: number } | null = null;
   /** Writeback or a truncate has run since the last drain, so the kernel may hold back a copy. */
   mayHoldBack = false;
+  /** Who has got the last reply with new permissions, until it is known to have applied them. */
+  permissionsCaller: Caller | null = null;
+  /** The lowest size that a caller has applied since the kernel's size could last be larger. */
+  lowestApplied: BytePos = Infinity;
   /** Writeback has run since the file's mapped pages were last made durable. */
   wasWrittenBack = false;
   /** `sizeMax` once the last truncate has returned, or the current probe; null without one. */
@@ -176,6 +181,18 @@ export class CachedFile {
     ({ mode: this.mode, uid: this.uid, gid: this.gid, nlink: this.nlink } = attr);
     this.mayRaise(attr.size);
     this.mayLower(attr.size);
+  }
+
+  /** Call before `noteAttr`. @returns whether the reply brings new permissions */
+  notePermissions(attr: Attr, { pid, unique }: Caller): boolean {
+    if (this.hasPermissionsOf(attr)) return false;
+    this.permissionsCaller = { pid, unique };
+    return true;
+  }
+
+  /** The kernel may have ignored the last reply. */
+  forgetPermissions(): void {
+    this.mode = 0;
   }
 
   /** Whether the kernel can do without these attributes for permission checks and link(2). */
@@ -351,6 +368,7 @@ export class CachedFile {
 
   /** After a drain, a reply may bring another mount's size, and the kernel then drops all pages. */
   beginDrain(): void {
+    this.lowestApplied = Infinity;
     this.everDropped = true;
   }
 

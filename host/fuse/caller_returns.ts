@@ -8,7 +8,6 @@
  */
 import type { Clock } from '../env/clock.js';
 import type { ThreadState } from '../env/os/thread_state.js';
-import type { Request } from './request.js';
 
 export const RETURN_POLL_MS = 1;
 /** A caller that has used this much CPU time since the reply is past the kernel's part. */
@@ -17,10 +16,14 @@ const RETURN_CPU_MS = 10;
 const INVISIBLE_RETURN_MS = 20;
 const RETURN_MAX_MS = 2000;
 
-type Caller = Pick<Request, 'pid' | 'unique'>;
+/** A thread, and the request whose reply it has got. */
+export interface Caller {
+  readonly pid: number;
+  readonly unique: number;
+}
 
 export class CallerReturns {
-  constructor(private readonly clock: Clock, private readonly parked: () => Iterable<Request>,
+  constructor(private readonly clock: Clock, private readonly parked: () => Iterable<Caller>,
     private readonly threadStateOf: (tid: number) => ThreadState) {}
 
   /**

@@ -56,6 +56,7 @@ export class EofReads {
   /** Call in the tick of an append that the kernel issued past EOF, and after its reply. */
   noteAppendPastEof(r: Request, node: Node, end: BytePos): void {
     node.file.mayRaise(end);
+    node.file.lowestApplied = Infinity;
     const { unique } = r;
     // A writer that is blocked on a page is in its next call, unless `awaitProbe` frees it.
     const hasReturned = r.replied ? this.callers.watch(r, false)
@@ -68,14 +69,16 @@ export class EofReads {
     const { size } = r.entry.attr;
     if (node?.drainedOpen !== true || r.replyIgnored || size >= node.file.sizeMax) return undefined;
     if ((r.entry.attr.mode & S_IFMT) !== S_IFREG) return undefined;
+    // Only a probe lowers `sizeMax`, and that needs a reader.
+    const hasReader = this.probes.has(node) || this.refreshing.has(node);
+    if (size >= node.file.lowestApplied && !hasReader) return undefined;
 
     r.hold = node.file.hold('shrink');
     const hasReturned = this.callers.watch(r);
     // During a truncate the kernel ignores replies, so the caller could wait for a READ at EOF.
     const isDone = (): boolean => this.pages.hasParkedTruncate(node) || hasReturned();
     return this.callers.until(isDone).then(() => {
-      // Otherwise each further reply would count as one that lowers the size.
-      if (!this.probes.has(node)) this.probes.set(node, this.probe(node, r.pid, size, 0));
+      if (!r.isOvertaken) node.file.lowestApplied = size;
     });
   }
 

@@ -381,7 +381,7 @@ export class PageCache {
       .filter((r) => r.nodeid === ino && !r.duringDrain && this.locksPages(r));
   }
 
-  private locksPages(r: Request): boolean {
+  locksPages(r: Request): boolean {
     return fillsCache(r) || this.isBuffered(r);
   }
 }

@@ -10,6 +10,7 @@
  *     response to a mount that has pushed it
  *   - nothing waits for the end of a STORE, whose page can be locked by a READ that waits for the
  *     pushing mount's lock
+ *   - no STORE overtakes a reply with new permissions: the kernel would check the old ones
  *   - no STORE follows a truncate that has not returned (`size_growth.ts`)
  *
  * Reasons and limits: docs/decisions/0024.
@@ -21,15 +22,16 @@ import type { FuseDevice } from '../env/fuse/connection.js';
 import { poolThreads } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import { S_IFMT, S_IFREG } from '../fs/inode_item.js';
-import type { VfsOps } from '../fs/vfs.js';
+import type { Attr, VfsOps } from '../fs/vfs.js';
 import type { LockMode } from '../mount/op.js';
 import { Wait } from '../mount/op.js';
 import type { PushedSize } from '../net/size_messages.js';
 import { ERRNO } from '../observe/errors.js';
-import { Gate } from '../util/async.js';
+import { Gate, withTimeout } from '../util/async.js';
 import { op } from './arguments.js';
 import type { CallerReturns } from './caller_returns.js';
 import type { Node } from './nodes.js';
+import type { PageCache } from './page_cache.js';
 import { rangeOf } from './page_cache.js';
 import { OP, storeMessage } from './protocol.js';
 import { pagesOf, touches } from './ranges.js';
@@ -40,6 +42,7 @@ const POOL_SHARE = 8;
 const POLL_MS = 1;
 /** A STORE whose effect cannot be seen is presumed to have set the size after this time. */
 const UNSEEN_MS = 20;
+const GETATTR_WAIT_MS = 100;
 /** Other mounts wait meanwhile, so there is a limit even if no thread is free. */
 const RAISE_WAIT_MAX_MS = 1000;
 
@@ -49,6 +52,7 @@ export interface SizeRaiserDeps {
   vfs: VfsOps;
   kernel: KernelSizes;
   callers: CallerReturns;
+  pages: Pick<PageCache, 'locksPages'>;
   parked(): Iterable<Request>;
 }
 
@@ -79,8 +83,8 @@ export class SizeRaiser {
   async pushed(node: Node, pushed: PushedSize): Promise<void> {
     const { size } = pushed;
     if (size <= node.file.sizeMin) return;
-    // The kernel ignores a reply that a STORE overtakes, and then checks the old permissions.
     if (!node.file.hasPermissionsOf(pushed)) return;
+    if (node.file.permissionsCaller !== null) await this.permissionsApplied(node);
 
     if (this.isTruncating(node) && !await this.truncateReturns(node, false)) {
       // It waits for a READ, and so for the lock.
@@ -113,11 +117,36 @@ export class SizeRaiser {
     if (locker !== undefined && mayWaitLong(locker)) return;
 
     r.raisedSize = size;
-    const raise = (): Promise<void> => this.storeOf(node, size)?.raised ?? this.raise(node, size);
-    if (!this.isTruncating(node)) throw new Wait(raise());
+    throw new Wait(this.raiseUnderLock(node, { ...r.entry.attr }));
+  }
+
+  private async raiseUnderLock(node: Node, attr: Attr): Promise<void> {
+    const { callers, clock } = this.d;
+    const { file } = node;
+    // The requests that have waited for the same lock run first, unless it is being revoked.
+    const endMs = clock.monotonicMs() + GETATTR_WAIT_MS;
+    const areFetched = (): boolean => file.hasPermissionsOf(attr) || !this.hasParkedGetattr(node);
+    await callers.until(() => areFetched() || clock.monotonicMs() >= endMs);
+    await this.permissionsApplied(node);
 
     // A truncate that is blocked drops the pages of this READ again.
-    throw new Wait(this.truncateReturns(node, false).then((has) => (has ? raise() : undefined)));
+    if (this.isTruncating(node) && !await this.truncateReturns(node, false)) return;
+
+    await (this.storeOf(node, attr.size)?.raised ?? this.raise(node, attr.size));
+    for (const r of this.d.parked()) r.isOvertaken = true;
+  }
+
+  private hasParkedGetattr({ ino }: Node): boolean {
+    return Iterator.from(this.d.parked())
+      .some((r) => r.nodeid === ino && (r.opcode === OP.GETATTR || r.opcode === OP.STATX));
+  }
+
+  private async permissionsApplied({ file }: Node): Promise<void> {
+    const { permissionsCaller: caller } = file;
+    if (caller === null) return;
+
+    await this.d.callers.until(this.d.callers.watch(caller, false));
+    if (file.permissionsCaller === caller) file.permissionsCaller = null;
   }
 
   private isTruncating({ file }: Node): boolean {
@@ -153,7 +182,7 @@ export class SizeRaiser {
   private lockerOf({ ino }: Node, size: BytePos): Request | undefined {
     const page = pagesOf(addPos(size, -1), 1);
     return Iterator.from(this.d.parked()).find((r) => r.nodeid === ino
-      && (r.opcode === OP.READ || r.opcode === OP.WRITE) && touches(rangeOf(r), page));
+      && this.d.pages.locksPages(r) && touches(rangeOf(r), page));
   }
 
   private raise(node: Node, size: BytePos): Promise<void> {
@@ -166,8 +195,10 @@ export class SizeRaiser {
       store.rc = rc;
       this.stores.delete(store);
     });
-    store.raised = this.isSet(store, returned).then((isSet) => {
-      if (isSet && file.changes === changes) file.raise(size);
+    // A probe can block too.
+    const setting = withTimeout(this.d.clock, RAISE_WAIT_MAX_MS, this.isSet(store, returned));
+    store.raised = setting.then((isSet) => {
+      if (isSet === true && file.changes === changes) file.raise(size);
     });
     return store.raised;
   }

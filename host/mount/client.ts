@@ -137,6 +137,9 @@ export class Client {
   private servedBy: FoundServer | null = null;
   private readonly outstanding = new Set<{ cmd: number; sinceMs: number }>();
 
+  /** The server's PUSH_SIZE requests that lack our response. */
+  private sizesRaising = 0;
+
   private readonly counters: Counters;
 
   constructor(private readonly d: ClientDeps) {
@@ -157,9 +160,9 @@ export class Client {
   save(): Saved<NetClient> { return this.conn.save(); }
   restore(state: Saved<NetClient>): void { this.conn.restore(state); }
 
-  /** Whether any request lacks its response. */
+  /** Whether any request lacks its response. A restart must not lose one that we owe. */
   get hasRequests(): boolean {
-    return this.conn.peer.hasRequests;
+    return this.conn.peer.hasRequests || this.sizesRaising > 0;
   }
 
   /** Starts the connection loop. */
@@ -506,7 +509,11 @@ export class Client {
       case NET_CMD_PUSH_SIZE: {
         const raising = handlers.sizePushed?.(decode(PushedSizeCodec, r.payload));
         if (raising === undefined) throw errnoError('EBADMSG', 'PUSH_SIZE was not negotiated');
-        void raising.then(() => { r.respond(null); });
+        this.sizesRaising += 1;
+        void raising.then(() => {
+          this.sizesRaising -= 1;
+          r.respond(null);
+        });
         break;
       }
       default:

@@ -12,10 +12,13 @@ const [READER, TRUNCATER] = [4242, 4343];
 
 /** An open, empty file whose lock has gone to a mount that has appended 100 bytes. */
 async function extended() {
-  const kernel = { size: 0n, isVisible: true };
+  const kernel = { size: 0n, isVisible: true, isStuck: false };
   const thread = { isBusy: false, isBlocked: false, cpuMs: 0 };
   const refresh = async () => null;
-  const probe = async () => (kernel.isVisible ? { size: kernel.size, refresh } : null);
+  const probe = async () => {
+    if (kernel.isStuck) await new Promise(() => undefined);
+    return kernel.isVisible ? { size: kernel.size, refresh } : null;
+  };
   const s = await simSession({ probe }, false, { threadStateOf: () => ({ ...thread }) });
   const stores: { size: bigint; end(): void }[] = [];
   Object.assign(s.device, {
@@ -73,6 +76,11 @@ t.test('a push has a time limit', async (t) => {
   f.kernel.isVisible = false;
   f.parkRead();
   t.equal(await f.push(100)(25), true, 'a reader without a descriptor');
+
+  const stuck = await extended();
+  stuck.kernel.isStuck = true;
+  stuck.parkRead();
+  t.equal(await stuck.push(100)(1001), true, 'a probe that never returns');
 });
 
 t.test('a READ and an OPEN wait for a size that nobody has pushed', async (t) => {
@@ -95,6 +103,16 @@ t.test('no push makes the kernel ignore new permissions', async (t) => {
   const f = await extended();
   t.equal(await f.push(100, 0o100600)(0), true);
   t.strictSame(f.stores, []);
+
+  f.chmodDirectly(0o600);
+  f.thread.isBusy = true;
+  await f.send(TRUNCATER, OP.GETATTR, f.ino, 0, 0, 0n)(0);
+  await f.extend();
+  await f.push(200, 0o100600)(100);
+  t.strictSame(f.stores, [], 'until the caller of their reply has run');
+  f.thread.isBusy = false;
+  await f.clock.advance(2);
+  t.equal(f.stores.length, 1);
 });
 
 t.test('a STORE waits for a truncate to return, but its sender does not', async (t) => {
