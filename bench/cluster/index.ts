@@ -97,7 +97,7 @@ async function main(): Promise<void> {
   try {
     for (const hasKey of opts.key ? [false, true] : [false]) {
       const cluster = await ClusterMounts.make('bench-cluster',
-        { members: 1, clients: mounts - 1, usesStoredKey: true });
+        { members: 1, clients: mounts - 1, usesStoredKey: hasKey || !opts.key });
       subjects.push({ cluster, rounds: [] });
       const key = join(cluster.dir, 'key');
       if (hasKey) await cluster.must('keygen', key);
