@@ -7,6 +7,7 @@ import { nightly } from '../lib/mounted.js';
 import { SEEDED, fractionOf, isFirstRange, seedRange } from '../lib/seeds.js';
 import { Cluster } from './cluster.js';
 import { MUTATIONS, caughtIn } from './mutations.js';
+import { SHARING_FAULTS, noSharingChecks } from './sharers.js';
 
 const LONG = nightly();
 const LIMIT_MS = LONG ? 3_600_000 * 6 : 600_000;
@@ -23,15 +24,18 @@ const FAULT_KINDS = [
   'tcp split', 'tcp late', 'tcp timeout',
   'partition', 'reset', 'slow io', 'io error', 'pause', 'kill', 'power off', 'power cut', 'clock',
   'follower crash', 'leader crash', 'cluster crash',
-  'leader restart', 'follower restart',
+  'leader restart', 'follower restart', ...SHARING_FAULTS,
 ];
+/** The faults and rules that only the sharing workload has. */
+const OF_SHARING = new Set([...SHARING_FAULTS, ...Object.keys(noSharingChecks())]);
 /** A sample for CI. Each is detected within its first seeds. */
 const SHORT_MUTATIONS: readonly string[] = [
   'locks-conflict', 'commit-unflushed', 'fsync-does-nothing', 'restart-loses-open-map',
+  'size-relay-not-waiting', 'mapped-not-published-at-close',
 ];
 
 /** So rare that few seeds may do without. */
-const RARE: readonly string[] = ['punched', 'restored'];
+const RARE: readonly string[] = ['punched', 'restored', 'deadLocksTested'];
 
 const runs = new Map<number, ReturnType<typeof Cluster.run>>();
 
@@ -82,11 +86,17 @@ t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async
     note(await Cluster.run(seed, { restarts: true, fsyncs: true, volume: FSYNC_VOLUMES[options] }),
       `--restarts ${options}`);
   }
+  for (const seed of fractionOf(SEEDS, LONG ? 0.2 : 0.5)) {
+    const [restarts, syncLog] = [seed % 2 === 1, seed % 3 === 2];
+    note(await Cluster.run(seed, { sharing: true, restarts, volume: { syncLog } }),
+      `--sharing${restarts ? ' --restarts' : ''}${syncLog ? ' --sync-log' : ''}`);
+  }
   if (!isFirstRange()) return;
 
   const last = SEEDS.at(-1) ?? 0;
   for (let seed = last + 1; seed <= last + EXTRA_SEEDS_MAX && missing().length > 0; seed++) {
-    note(await firstRun(seed));
+    if (missing().some((name) => !OF_SHARING.has(name))) note(await firstRun(seed));
+    else note(await Cluster.run(seed, { sharing: true }), '--sharing');
   }
   t.strictSame(missing(), [], 'every fault has happened, and every rule was checked');
 });

@@ -6,7 +6,8 @@
  *   --> changes are listed in time (feed.ts) --> unmount --> check
  *
  * With the fsync workload, crashes after fsyncs (crashes.ts) replace the absence and the feed
- * check, and only even seeds have the other faults.
+ * check, and only even seeds have the other faults. The sharing workload has its own crashes
+ * (sharers.ts) in that place.
  *
  * The seed determines a run, event for event. `trace` records the events; `violations` is empty
  * when the cluster behaved correctly.
@@ -33,6 +34,7 @@ import { Observer } from './observe.js';
 import type { Checks } from './oracles.js';
 import { LockOracle, WriterOracle, locksOf, noChecks } from './oracles.js';
 import { Restarts } from './restarts.js';
+import { Sharers } from './sharers.js';
 import { Worker } from './work.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
@@ -68,6 +70,8 @@ export interface RunOptions {
   calm?: boolean;
   /** the fsync workload (work.ts) and its crashes */
   fsyncs?: boolean;
+  /** the sharing workload (sharers.ts) and its crashes */
+  sharing?: boolean;
   /** restarts of daemons (restarts.ts) */
   restarts?: boolean;
   /** further options for mkfs */
@@ -121,6 +125,7 @@ export class Cluster {
   private readonly checks = noChecks();
   private readonly agents: Agents;
   readonly lockers: Lockers;
+  readonly sharers: Sharers | null;
   private readonly holders: Holders;
   private options = '';
 
@@ -147,6 +152,8 @@ export class Cluster {
       leaves: (mount) => this.members.some((m) => m.mount === mount && m.leaving),
       use: (mount) => this.use(mount, 'a hold'),
     });
+    this.sharers = opts.sharing !== true ? null
+      : new Sharers(this, this.checks, this.journal.hasUpstreamFormat);
     this.locks = new LockOracle(() => this.liveMounts(), this.model, this.checks);
     this.writers = new WriterOracle(world, this.model, this.journal, this.locks, this.checks);
   }
@@ -163,11 +170,11 @@ export class Cluster {
 
   private static async runSeed(seed: number, opts: RunOptions): Promise<RunResult> {
     const world = new ClusterWorld(seed);
-    const mounts = opts.fsyncs === true ? 3 + world.below(2)
-      : SIZES[world.below(SIZES.length)] ?? 3;
+    const isSmall = opts.fsyncs === true || opts.sharing === true;
+    const mounts = isSmall ? 3 + world.below(2) : SIZES[world.below(SIZES.length)] ?? 3;
     const slots = mounts >= 5 && world.below(2) === 0 ? 5 : 3;
     // Each `check` takes time in proportion to the size.
-    const metaBytes = opts.fsyncs === true ? META_BYTES / 2 : META_BYTES;
+    const metaBytes = isSmall ? META_BYTES / 2 : META_BYTES;
     const volume = await simVolume(world,
       { slots, metaBytes, dataBytes: DATA_BYTES, ...opts.volume });
     const cluster = new Cluster(world, volume, opts);
@@ -192,6 +199,7 @@ export class Cluster {
         e instanceof Error && process.env['SIM_STACK'] !== undefined ? e.stack ?? '' : ''}`);
     }
     stopCounting();
+    cluster.sharers?.end();
     process.off('unhandledRejection', escaped);
     process.off('uncaughtException', escaped);
     return cluster.result(seed);
@@ -230,10 +238,10 @@ export class Cluster {
   }
 
   private async scenario(): Promise<void> {
-    const { world, members, opts } = this;
+    const { world, members, opts, sharers } = this;
     const fsyncs = opts.fsyncs === true;
     const hasFaults = opts.calm !== true && !(fsyncs && world.seed % 2 === 1);
-    const operations = opts.operations ?? (fsyncs && hasFaults ? 40 : 12);
+    const operations = opts.operations ?? (fsyncs && hasFaults ? 40 : sharers === null ? 12 : 4);
     for (const m of members) {
       m.left = operations;
       this.start(m);
@@ -249,8 +257,9 @@ export class Cluster {
     restarts?.stop();
     await this.settle();
     const compare = (): Promise<void> => this.compare(members);
-    const crashes = opts.calm === true ? [] : [() => new Crashes(world, this).run()];
-    const phases = fsyncs ? [compare, ...crashes, compare] : [
+    const crashes = opts.calm === true ? []
+      : [() => sharers?.crashes() ?? new Crashes(world, this).run()];
+    const phases = fsyncs || sharers !== null ? [compare, ...crashes, compare] : [
       () => this.stay(), () => this.absence(), compare,
       () => new FeedCheck(world, this, this.checks).run(),
     ];
@@ -304,6 +313,7 @@ export class Cluster {
     this.resume(m, m.left);
     void this.agents.run(mount);
     this.lockers.start(mount);
+    this.sharers?.start(m);
     // A hold makes every mount refuse to restart.
     if (this.opts.restarts !== true || world.seed % 5 === 0) this.holders.start(mount);
   }

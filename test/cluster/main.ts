@@ -6,7 +6,8 @@
  * Exits with 0 if no seed found a violation, or every mutation was detected; with 2 for bad
  * arguments; and with 1 otherwise.
  *
- * `--fsyncs` selects the fsync workload (crashes.ts), and `--restarts` adds restarts (restarts.ts).
+ * `--fsyncs` selects the fsync workload (crashes.ts), and `--sharing` the sharing workload
+ * (sharers.ts). `--restarts` adds restarts (restarts.ts).
  * `--sync-log` turns the sync log on, and `--sync-log-data` also logs file data. Each mutation must
  * be detected within seeds 1 to 200. A run reports how often each oracle was evaluated (`checks:`),
  * and the tests require that all were.
@@ -22,7 +23,8 @@ const CHUNK_SEEDS = 20;
 const REPLAY_SEEDS = 3;
 const HOW_SHOWN = 100;
 const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose] [--restarts]
-           [--operations N] [--fault-ms N] [--calm] [--fsyncs] [--sync-log | --sync-log-data]
+           [--operations N] [--fault-ms N] [--calm] [--fsyncs | --sharing]
+           [--sync-log | --sync-log-data]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
 interface Args {
@@ -58,6 +60,7 @@ function parse(argv: string[]): Args {
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
       case '--restarts': a.opts.restarts = true; break;
+      case '--sharing': a.opts.sharing = true; break;
       case '--fsyncs': a.opts.fsyncs = true; break;
       case '--sync-log-data': a.opts.volume = { syncLog: true, logsData: true }; break;
       case '--sync-log': a.opts.volume = { syncLog: true }; break;

@@ -147,13 +147,13 @@ export class Model {
   }
 
   /** An fsync or unmount that began after `step` has succeeded. */
-  synced(mount: ModelMount, step: number, mustCommit: boolean): void {
+  synced(mount: ModelMount, step: number, mustCommit: boolean, what = 'synced'): void {
     mount.promisedStep = Math.max(mount.promisedStep, step);
     if (!mustCommit) return;
     const seq = this.changes.findLast((c) => c.mount === mount && c.step <= step)?.seq ?? 0;
     const committed = this.journal.committed(mount.rid);
     if (committed < seq) {
-      this.violated(`${mount.name}: synced transaction ${seq}, but ${committed} is committed`);
+      this.violated(`${mount.name}: ${what} transaction ${seq}, but ${committed} is committed`);
     }
   }
 

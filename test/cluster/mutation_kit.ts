@@ -12,6 +12,8 @@ export interface Mutation {
   fsyncs?: true;
   /** It needs restarts of daemons. */
   restarts?: true;
+  /** It needs the sharing workload. */
+  sharing?: true;
   apply(): () => void;
 }
 

@@ -16,6 +16,7 @@ import { FSYNC_MUTATIONS } from './mutations_fsync.js';
 import { HOLD_MUTATIONS } from './mutations_holds.js';
 import { RESTART_MUTATIONS } from './mutations_restart.js';
 import { SERVER_MUTATIONS } from './mutations_server.js';
+import { SHARING_MUTATIONS } from './mutations_sharing.js';
 import { ZEROING_MUTATIONS } from './mutations_zeroing.js';
 
 /** Seeds within which each is noticed, unless it says otherwise. */
@@ -24,7 +25,7 @@ const MUTATION_SEEDS = 200;
 export const MUTATIONS: readonly (Mutation & { seeds: number })[] =
   [...CLIENT_MUTATIONS, ...ARCHIVE_MUTATIONS, ...SERVER_MUTATIONS, ...FLUSH_MUTATIONS,
     ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS, ...FSYNC_MUTATIONS, ...RESTART_MUTATIONS,
-    ...ZEROING_MUTATIONS]
+    ...ZEROING_MUTATIONS, ...SHARING_MUTATIONS]
     .map((m) => ({ seeds: MUTATION_SEEDS, ...m }));
 
 /** @throws when there is no such mutation */
@@ -47,8 +48,10 @@ Promise<Caught | null> {
   const undo = m.apply();
   try {
     for (let nr = 1; nr <= seeds; nr++) {
-      const r = await Cluster.run(first + nr - 1,
-        { fsyncs: m.fsyncs === true, restarts: m.restarts === true, ...opts });
+      const r = await Cluster.run(first + nr - 1, {
+        fsyncs: m.fsyncs === true, restarts: m.restarts === true, sharing: m.sharing === true,
+        ...opts,
+      });
       const [violation] = r.violations;
       if (violation !== undefined) return { seed: r.seed, nr, violation };
     }

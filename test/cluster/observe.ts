@@ -64,6 +64,7 @@ export class Observer {
     this.watchData();
     this.stampSteps();
     this.watchFallocate();
+    this.watchWriteback();
     watchZeroing(m, new ZeroObserver(model, m, life, checks));
     watchRecords(model, m, life, checks);
     watchDescriptions(model, m, life, checks);
@@ -119,6 +120,37 @@ export class Observer {
     hold.update = (lock, inode) => {
       update(lock, inode);
       if (current !== undefined && this.m.process.alive()) this.allocated(inode, current);
+    };
+  }
+
+  /** The writeback of a page takes effect in a later tick than its call. */
+  private watchWriteback(): void {
+    const { fs, model } = this;
+    const calls = new WeakMap<Op, WriteIn>();
+    let current: WriteIn | undefined;
+    const write = fs.write.bind(fs);
+    fs.write = (op, call, ino, w) => {
+      const written = write(op, call, ino, w);
+      if (!w.cached) return written;
+
+      calls.set(op, w);
+      return Promise.resolve(written).finally(() => calls.delete(op));
+    };
+
+    const hold = indexHoldOf(this.m);
+    const [begin, update] = [hold.begin.bind(hold), hold.update.bind(hold)];
+    hold.begin = (op) => {
+      current = calls.get(op);
+      begin(op);
+    };
+    hold.update = (lock, stored) => {
+      update(lock, stored);
+      if (current === undefined || !this.m.process.alive()) return;
+
+      const what = `writeback(${stored.ino})`;
+      const inode = model.get(stored.ino);
+      if (inode === undefined) this.wrong(`${what} of an inode that does not exist`);
+      else model.changed(this.life, this.seq, what, [inode], this.wrote(inode, current));
     };
   }
 
@@ -470,6 +502,7 @@ export class Observer {
       const inode = model.get(ino);
       if (inode === undefined) return 'ENOENT';
       if (inode.kind !== 'file') return 'EISDIR';
+      if (w.cached) return { touched: [], apply: () => null };
       return { touched: [inode], apply: () => this.wrote(inode, w) };
     });
     this.watchRead();

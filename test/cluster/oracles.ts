@@ -35,6 +35,8 @@ import { SUPER_OFFSET } from './journal.js';
 import type { Model } from './model.js';
 import type { ArchiveChecks } from './observe_archive.js';
 import { noArchiveChecks } from './observe_archive.js';
+import type { SharingChecks } from './sharers.js';
+import { noSharingChecks } from './sharers.js';
 import type { ClusterWorld } from './world.js';
 import { HostClock } from './world.js';
 
@@ -42,7 +44,7 @@ const SMALL_BYTES = 4096;
 
 /** How often each rule was checked: a rule that is never checked cannot fail. */
 export interface Checks extends ArchiveChecks, FeedChecks, FileLockChecks, HoldChecks,
-  SyncLogChecks {
+  SharingChecks, SyncLogChecks {
   /** locks of others after a grant */
   locks: number;
   writeSeqs: number;
@@ -61,6 +63,7 @@ export function noChecks(): Checks {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
     feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveChecks(), ...noFileLockChecks(),
     holdsConfirmed: 0, holdsLost: 0, fsyncs: 0, indexProbes: 0, ...noSyncLogChecks(),
+    ...noSharingChecks(),
   };
 }
 

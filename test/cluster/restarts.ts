@@ -63,6 +63,7 @@ export class Restarts {
   private async restartEachRole(): Promise<void> {
     const { world, cluster, cluster: { members } } = this;
     for (const mount of cluster.liveMounts()) cluster.lockers.start(mount);
+    for (const m of members) cluster.sharers?.start(m);
 
     const roles = ['leader', 'follower', 'client'];
     roles.push(...roles.splice(0, world.below(roles.length)));
