@@ -117,6 +117,8 @@ export class Sharers {
     if (this.armed !== crash || m === undefined || world.below(3) === 0) return;
 
     this.armed = 'done';
+    // The round must not end before the crash, which ends this use.
+    m.doing.set(this, 'a crash');
     world.clock.after(world.below(4) ** 2 / 4, () => {
       world.fault(`crash of ${crash}`, m.name);
       m.left = 0;

@@ -135,8 +135,8 @@ export class SizeOracle {
       if (!isInUse(other) || d.isOlderRelease(other.mount.rid)) continue;
       d.checks.sizesPushed += 1;
       if (other.size >= size) continue;
-      d.violated(`${mount.process.name} has extended inode ${ino} to ${size} bytes, but the kernel of ${
-        other.mount.process.name} has ${other.size}`);
+      d.violated(`${mount.process.name} has extended inode ${ino} to ${size} bytes, but the ` +
+        `kernel of ${other.mount.process.name} has ${other.size}`);
     }
   }
 
