@@ -5,7 +5,8 @@
  * copy_file_range(2) and the position after an append. A revoked lock cannot change that size.
  *
  * Invariant: an operation that extends such a file returns only after the other mounts have
- * responded, and keeps its lock until then. No later change can therefore overtake a push.
+ * responded, and keeps its lock until then. A truncate can therefore overtake a push only if this
+ * mount dies. The receiver's size is then too large, as after any truncate by another mount.
  * Reasons: docs/decisions/0024.
  */
 import type { LockPtr } from '../core/items.js';

@@ -3,7 +3,7 @@
  *
  *   - when a call that extends a file returns, the new size is in the kernel of every other live
  *     mount that has had the file open since before the call
- *   - no pushed size takes effect after a later truncate has returned
+ *   - no size that a live mount has pushed takes effect after a later truncate has returned
  *   - a mount of an older release is never sent PUSH_SIZE; it neither gets nor gives the first rule
  *
  * A kernel takes some time to raise a size. Spec: net.md 2.2.
@@ -45,6 +45,8 @@ export interface Handle {
 /** The sizes that calls have given a file, in the order in which they took effect. */
 interface History {
   readonly sizes: number[];
+  /** Who has given it each size. */
+  readonly mounts: SimMount[];
   /** The index of the last truncate that has returned. */
   truncated: number;
 }
@@ -83,12 +85,9 @@ export class SizeOracle {
     const { kernel, process: { env: { clock } } } = mount;
     let last = Promise.resolve();
     (kernel as KernelSide).raiseSize = ({ ino, size }) => {
-      // A restart waits for the notifications that are in progress.
-      kernel.gate.running += 1;
       last = last.then(async () => {
         await clock.sleep(below(below(4) === 0 ? SLOW_RAISE_MAX_MS : 3));
         this.raised(mount, ino, Number(size));
-        kernel.gate.running -= 1;
       });
       return last;
     };
@@ -116,7 +115,8 @@ export class SizeOracle {
    * @returns what to call when it has returned
    */
   resized(by: Handle, others: readonly Handle[], from: number, to: number): () => void {
-    const history = this.histories.getOrInsert(by.ino, { sizes: [], truncated: 0 });
+    const history = this.histories.getOrInsert(by.ino, { sizes: [], mounts: [], truncated: 0 });
+    history.mounts.push(by.mount);
     const index = history.sizes.push(to) - 1;
     // Any kernel may have refreshed its size since the file was larger.
     for (const h of this.othersOf(by)) h.size = Math.min(h.size, from);
@@ -145,10 +145,11 @@ export class SizeOracle {
       if (h.mount === mount && h.ino === ino) h.size = Math.max(h.size, size);
     }
 
-    const { sizes = [], truncated = 0 } = this.histories.get(ino) ?? {};
+    const { sizes = [], mounts = [], truncated = 0 } = this.histories.get(ino) ?? {};
     if (truncated === 0) return;
     this.d.checks.sizesAfterTruncate += 1;
     if (sizes.slice(truncated).some((since) => since >= size)) return;
+    if (mounts.some((by, i) => sizes[i] === size && !by.process.alive())) return;
     this.d.violated(`${mount.process.name} raises inode ${ino} to ${size} bytes after its ` +
       `truncate to ${sizes[truncated]} has returned`);
   }
