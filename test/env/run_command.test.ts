@@ -23,6 +23,13 @@ t.test('an aborted command is killed, and not waited for', async (tt) => {
   tt.strictSame(await ended, { status: -1, stderr: '' });
 });
 
+t.test('the event loop runs between the EOF of stderr and the exit', async (tt) => {
+  const hurry = new AbortController();
+  const ended = runCommand(['sh', '-c', 'exec sleep 10 2>&-'], undefined, hurry.signal);
+  setTimeout(() => { hurry.abort(); }, 200);
+  tt.strictSame(await ended, { status: -1, stderr: '' });
+});
+
 t.test('output larger than the pipe buffer is read while the command runs', async (tt) => {
   const script = 'head -c 300000 /dev/zero | tr "\\0" x >&2';
   const { status, stderr } = await runCommand(['sh', '-c', script]);

@@ -5,14 +5,16 @@
  * For a daemon with a core, that costs several times as much as a small command like mount(8), and
  * it blocks the serving thread. posix_spawn(3) shares the memory until the exec.
  *
- * The command counts as finished when its standard error reaches EOF, and only then is it reaped.
- * So a hung command blocks neither a thread nor the exit of this process.
+ * Invariant: waitpid(2) never blocks. A command can hang after the EOF of its standard error, and
+ * its exit can wait for this daemon, as when it drops the last reference to the mount.
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { Socket } from 'node:net';
 import { ScoutfsError } from '../../observe/errors.js';
+import { backoffMs } from '../../util/async.js';
 import { O_CLOEXEC } from '../arch.js';
+import { realClock } from '../clock.js';
 import { lazyBindings, restarting } from '../ffi.js';
 import { encodePath } from './path_bytes.js';
 import { sendSignal } from './signal.js';
@@ -41,6 +43,8 @@ interface Libc {
 const ACTIONS_BYTES = 256;
 const STDERR = 2;
 const WNOHANG = 1;
+const REAP_FIRST_MS = 1;
+const REAP_MAX_MS = 50;
 /** The number of the descriptor passed to a command. */
 const GIVEN = 3;
 
@@ -90,6 +94,19 @@ function start(c: Libc, words: readonly string[], stderr: number, given?: number
   }
 }
 
+/** Polls until the command has exited or `cancel` is aborted. @returns its `Ended.status` */
+async function reap(c: Libc, pid: number, cancel?: AbortSignal): Promise<number> {
+  const status = new Int32Array(1);
+  for (let polls = 0; c.wait(pid, new Uint8Array(status.buffer), WNOHANG) === 0; polls++) {
+    if (cancel?.aborted === true) return -1;
+    await realClock.sleep(backoffMs(REAP_FIRST_MS, polls, REAP_MAX_MS));
+  }
+
+  const [code = 0] = status;
+  // The low bits are the terminating signal.
+  return (code & 0x7f) === 0 ? code >> 8 : -1;
+}
+
 /**
  * Runs a command with `given` as its descriptor 3. When `cancel` is aborted the command is killed,
  * and not waited for: it may hang in the kernel. @throws ENOENT if the command does not exist
@@ -123,17 +140,11 @@ export async function runCommand(words: readonly string[], given?: number,
     stderr.on('data', (bytes: Buffer) => { text.push(bytes); }).on('error', () => undefined)
       .on('close', () => { done(); });
   });
+  const status = await reap(c, pid, cancel);
   cancel?.removeEventListener('abort', kill);
-  const status = new Int32Array(1);
-  if (cancel?.aborted === true) {
-    c.wait(pid, new Uint8Array(status.buffer), WNOHANG);
-    return { status: -1, stderr: '' };
-  }
-  c.wait(pid, new Uint8Array(status.buffer), 0);
-  const [code = 0] = status;
-  // The low bits are the terminating signal.
-  return { status: (code & 0x7f) === 0 ? code >> 8 : -1,
-    stderr: Buffer.concat(text).toString().trim() };
+
+  if (cancel?.aborted === true) return { status: -1, stderr: '' };
+  return { status, stderr: Buffer.concat(text).toString().trim() };
 }
 
 /** The fallback that uses Node's spawn. */
