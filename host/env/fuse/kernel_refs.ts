@@ -41,6 +41,11 @@ export type KernelRefsJob = { connection: number } & ({ path: string } | { opens
 
 const LEASE_LINE = /^\d+: (?:LEASE|DELEG) +\w+ +(READ|WRITE) +\S+ (\w+:\w+):(\d+) /gm;
 
+/** @param dir a process in procfs. A kernel thread, or a process that has exited, has no mounts. */
+export async function tableOf(dir: string): Promise<MountEntry[]> {
+  return parseMountTable(await fsp.readFile(`${dir}/mountinfo`, 'latin1').catch(() => ''));
+}
+
 /** The mount table of each mount namespace that has a process, ours first. */
 export async function namespaceTables(): Promise<{ dir: string; table: MountEntry[] }[]> {
   const root = procRoot();

@@ -1,6 +1,9 @@
 /**
  * The child process of `kernel_refs.ts`. Its arguments are the pieces of a `KernelRefsJob` in JSON.
  * A failure is one line on standard error.
+ *
+ * Invariant: it uses only attached mounts, so umount(2) fails with EBUSY meanwhile. A detached
+ * clone would hold the super block, and umount(2) would succeed without a commit.
  */
 import * as fs from 'node:fs';
 import { posix } from 'node:path';
@@ -8,12 +11,11 @@ import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { O_NOFOLLOW, O_NONBLOCK, O_PATH } from '../arch.js';
 import { realClock } from '../clock.js';
-import { cloneDetached } from '../os/detached_mount.js';
 import type { MountEntry } from '../os/mount_table.js';
 import { deviceOf, isBelow } from '../os/mount_table.js';
 import { cachedStat, realSyscalls } from '../os/syscalls.js';
 import type { KernelRefsJob, Lease } from './kernel_refs.js';
-import { namespaceTables } from './kernel_refs.js';
+import { namespaceTables, tableOf } from './kernel_refs.js';
 
 const { O_DIRECTORY, O_RDONLY } = fs.constants;
 /** Breaks leases as O_WRONLY does, but causes neither ETXTBSY nor a close-write event. */
@@ -25,35 +27,31 @@ const pathOf = (fd: number): string => `/proc/self/fd/${fd}`;
 const openDir = (path: string): Promise<number> =>
   promisify(fs.open)(Buffer.from(path, 'latin1'), O_PATH | O_DIRECTORY | O_NOFOLLOW);
 
-/** A clone has no nested mounts that hide directories, and does not make umount(2) fail. */
-function cloneIfPossible(fd: number): number {
-  try {
-    const clone = cloneDetached(pathOf(fd));
-    fs.closeSync(fd);
-    return clone;
-  } catch {
-    // The mount is unbindable, or belongs to another mount namespace.
-    return fd;
-  }
+interface OpenMount {
+  fd: number;
+  entry: MountEntry;
+  /** The procfs directory of a process that sees the mount. */
+  viewer: string;
 }
 
-/** Opens a suitable mount of the connection, in any namespace. @throws ENOENT */
-async function openMount(connection: number, suits: (mount: MountEntry) => boolean):
-Promise<{ fd: number; root: string }> {
+const statOf = (path: string) => cachedStat(Buffer.from(`${path}\0`, 'latin1'));
+
+/** Opens each suitable mount of the connection in turn, in all namespaces. */
+async function* openMounts(connection: number, suits: (mount: MountEntry) => boolean):
+AsyncGenerator<OpenMount, undefined> {
   for (const { dir, table } of await namespaceTables()) {
     // The path of the shortest mount point does not lead through the volume.
     const mounts = table.filter((e) => e.minor === connection && suits(e))
       .sort((a, b) => a.dir.length - b.dir.length);
 
-    for (const mount of mounts) {
-      const path = `${dir}/root${mount.dir}/.`;
-      const stat = await cachedStat(Buffer.from(`${path}\0`, 'latin1')).catch(() => null);
-      if (stat?.mountId !== mount.id || stat.device !== deviceOf(connection).join(':')) continue;
+    for (const entry of mounts) {
+      const path = `${dir}/root${entry.dir}/.`;
+      const stat = await statOf(path).catch(() => null);
+      if (stat?.mountId !== entry.id || stat.device !== deviceOf(connection).join(':')) continue;
 
-      return { fd: cloneIfPossible(await openDir(path)), root: mount.root };
+      yield { fd: await openDir(path), entry, viewer: dir };
     }
   }
-  throw errnoError('ENOENT', 'the volume has no suitable mount point');
 }
 
 /** After ESTALE the old parent of the dentry was locked. Node itself retries after EINTR. */
@@ -68,6 +66,30 @@ async function openChild(parent: number, name: string): Promise<number> {
   }
 }
 
+/** Closes `mount.fd`. @returns false if another mount covers a directory above `path` */
+async function walk({ fd, entry, viewer }: OpenMount, path: string): Promise<boolean> {
+  let { id, root: walked } = entry;
+  try {
+    for (const name of posix.relative(entry.root, path).split('/')) {
+      const { mountId } = await statOf(pathOf(fd));
+      if (mountId !== id) {
+        // A bind mount of a directory on itself has the same dentries.
+        const top = (await tableOf(viewer)).find((e) => e.id === mountId);
+        if (top?.minor !== entry.minor || top.root !== walked) return false;
+        id = mountId;
+      }
+
+      const parent = fd;
+      fd = await openChild(parent, name);
+      fs.closeSync(parent);
+      walked = posix.join(walked, name);
+    }
+    return true;
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
 async function lookUp(connection: number, path: string): Promise<void> {
   // An exit would wait for the thread that is still in open(2).
   realClock.after(LOOKUP_MAX_MS, () => {
@@ -75,15 +97,19 @@ async function lookUp(connection: number, path: string): Promise<void> {
     process.kill(process.pid, 'SIGKILL');
   });
 
-  const mount = await openMount(connection, ({ root }) => isBelow(path, root));
-  let { fd } = mount;
-  for (const name of posix.relative(mount.root, path).split('/')) fd = await openChild(fd, name);
+  for await (const mount of openMounts(connection, ({ root }) => isBelow(path, root))) {
+    if (await walk(mount, path)) return;
+  }
+  throw errnoError('ENOENT', 'the new path is covered by another mount, or is not mounted');
 }
 
 async function breakLeases(connection: number, opens: readonly Lease[]): Promise<void> {
-  const mount = await openMount(connection, ({ flags }) => flags.includes('rw'))
-    .catch(() => openMount(connection, () => true));
+  const mount = (await openMounts(connection, ({ flags }) => flags.includes('rw')).next()).value
+    ?? (await openMounts(connection, () => true).next()).value;
+  if (mount === undefined) throw errnoError('ENOENT', 'the volume has no suitable mount point');
+
   const root = fs.openSync(pathOf(mount.fd), O_DIRECTORY);
+  fs.closeSync(mount.fd);
 
   await Promise.all(opens.map(async ({ ino, isWrite }) => {
     const flags = (isWrite ? O_IOCTL_ONLY : O_RDONLY) | O_NONBLOCK;
@@ -94,6 +120,9 @@ async function breakLeases(connection: number, opens: readonly Lease[]): Promise
       if (!['EAGAIN', 'ESTALE'].includes(asScoutfsError(e).errno)) throw e;
     }
   }));
+
+  // The exit takes long enough to fail a umount(2) that follows the break.
+  fs.closeSync(root);
 }
 
 const job = JSON.parse(process.argv.slice(2).join('')) as KernelRefsJob;
