@@ -111,6 +111,7 @@ export class DirectoryNames {
 
     const { parent, name, child } = link;
     if (parent.children?.get(name) === link) parent.children.delete(name);
+    if (parent.children?.size === 0) parent.children = null;
     if (child.link === link) child.link = null;
     if (child.previous === link) child.previous = null;
   }

@@ -4,6 +4,7 @@
  */
 import t from 'tap';
 import type { Lease } from '../../host/env/fuse/kernel_refs.js';
+import { sharedScan } from '../../host/env/fuse/kernel_refs.js';
 import { OP } from '../../host/fuse/protocol.js';
 import { Request } from '../../host/fuse/request.js';
 import type { LockMode } from '../../host/mount/op.js';
@@ -86,6 +87,19 @@ t.test('an I/O error detaches no mount', async (t) => {
     vfs.lookup = () => { throw failure(); };
     t.strictSame([await errorOf('app'), await errorOf('plain')], [-ERRNO.ENOMEM, -ERRNO.EIO]);
   }
+});
+
+t.test('callers share only a scan that starts after their call', async (t) => {
+  let scans = 0;
+  const started = Promise.withResolvers<null>();
+  const scan = sharedScan(() => {
+    started.resolve(null);
+    return Promise.resolve(++scans);
+  });
+
+  const early = [scan(), scan()];
+  await started.promise;
+  t.strictSame(await Promise.all([...early, scan(), scan()]), [1, 1, 2, 2]);
 });
 
 t.test('leases are polled only while an open file lacks its lock', async (t) => {

@@ -13,6 +13,8 @@ import { promises as fsp } from 'node:fs';
 import { posix } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errnoError } from '../../observe/errors.js';
+import { forEachLimit, mapAhead } from '../../util/async.js';
+import { realClock } from '../clock.js';
 import type { MountEntry } from '../os/mount_table.js';
 import { deviceOf, parseMountTable } from '../os/mount_table.js';
 import { procRoot } from '../os/proc.js';
@@ -39,6 +41,20 @@ export interface KernelRefs {
 /** What the child process does. */
 export type KernelRefsJob = { connection: number } & ({ path: string } | { opens: Lease[] });
 
+/** The procfs directories of each mount namespace's processes. */
+type Namespaces = Map<string, string[]>;
+
+/** The mount table of the process with the procfs directory `dir`. */
+interface View {
+  dir: string;
+  table: MountEntry[];
+}
+
+/** Other users of the thread pool wait behind these reads. */
+const READS_IN_FLIGHT = 8;
+/** unshare(2) and setns(2) create no process, so the last PID does not reveal them. */
+const NAMESPACES_MAX_AGE_MS = 1000;
+const LAST_PID_FIELD = 4;
 const LEASE_LINE = /^\d+: (?:LEASE|DELEG) +\w+ +(READ|WRITE) +\S+ (\w+:\w+):(\d+) /gm;
 
 /** @param dir a process in procfs. A kernel thread, or a process that has exited, has no mounts. */
@@ -46,23 +62,78 @@ export async function tableOf(dir: string): Promise<MountEntry[]> {
   return parseMountTable(await fsp.readFile(`${dir}/mountinfo`, 'latin1').catch(() => ''));
 }
 
-/** The mount table of each mount namespace that has a process, ours first. */
-export async function namespaceTables(): Promise<{ dir: string; table: MountEntry[] }[]> {
+const linkOf = (path: string): Promise<string | null> =>
+  fsp.readlink(path, 'latin1').catch(() => null);
+
+async function listNamespaces(): Promise<Namespaces> {
   const root = procRoot();
-  const pids = ['self', ...(await fsp.readdir(root)).filter((name) => /^\d+$/.test(name))];
-  const namespaces =
-    await Promise.all(pids.map((pid) => fsp.readlink(`${root}/${pid}/ns/mnt`).catch(() => null)));
+  const pids = (await fsp.readdir(root)).filter((name) => /^\d+$/.test(name));
+  const dirs = ['self', ...pids].map((pid) => `${root}/${pid}`);
 
-  const found = new Map<string | null, { dir: string; table: MountEntry[] }>();
-  for (const [i, namespace] of namespaces.entries()) {
-    if (namespace === null || found.has(namespace)) continue;
+  const links = new Map<string, string | null>();
+  await forEachLimit(dirs, READS_IN_FLIGHT, async (dir) => {
+    links.set(dir, await linkOf(`${dir}/ns/mnt`));
+  });
 
-    // The table is empty for a kernel thread, and for a process that has exited.
-    const dir = `${root}/${pids[i]}`;
-    const table = parseMountTable(await fsp.readFile(`${dir}/mountinfo`, 'latin1').catch(() => ''));
-    if (table.length > 0) found.set(namespace, { dir, table });
+  const namespaces = Map.groupBy(dirs, (dir) => links.get(dir) ?? '');
+  namespaces.delete('');
+  return namespaces;
+}
+
+/** A process sees only the mounts below its root, so each root has its own table. */
+async function viewsOf(namespace: string, dirs: readonly string[]): Promise<View[]> {
+  const views = new Map<string, View>();
+  for (const dir of dirs) {
+    const root = await linkOf(`${dir}/root`);
+    if (root === null || views.has(root)) continue;
+
+    const table = await tableOf(dir);
+    if (table.length === 0 || await linkOf(`${dir}/ns/mnt`) !== namespace) continue;
+
+    if (root === '/') return [{ dir, table }];
+    views.set(root, { dir, table });
   }
-  return [...found.values()];
+  return [...views.values()];
+}
+
+/** The mount tables of each mount namespace that has a process, ours first. */
+export async function namespaceTables(namespaces?: Namespaces): Promise<View[]> {
+  const views = mapAhead(namespaces ?? await listNamespaces(), READS_IN_FLIGHT,
+    ([namespace, dirs]) => viewsOf(namespace, dirs));
+  return (await Array.fromAsync(views)).flat();
+}
+
+/** `listNamespaces`, but it reuses a recent list unless a process has been created since. */
+function cachedNamespaces(): () => Promise<Namespaces> {
+  let cached: { namespaces: Namespaces; lastPid: string; expiresMs: number } | null = null;
+
+  return async () => {
+    const loadavg = await fsp.readFile(`${procRoot()}/loadavg`, 'latin1').catch(() => '');
+    const lastPid = loadavg.split(' ')[LAST_PID_FIELD];
+    if (lastPid === undefined) return listNamespaces();
+
+    const nowMs = realClock.monotonicMs();
+    if (cached?.lastPid === lastPid && nowMs < cached.expiresMs) return cached.namespaces;
+
+    const namespaces = await listNamespaces();
+    cached = { namespaces, lastPid, expiresMs: nowMs + NAMESPACES_MAX_AGE_MS };
+    return namespaces;
+  };
+}
+
+/** Runs one scan at a time. Callers share the next one, because a running one may be outdated. */
+export function sharedScan<T>(scan: () => Promise<T>): () => Promise<T> {
+  let previous: Promise<unknown> = Promise.resolve();
+  let next: Promise<T> | null = null;
+
+  return () => {
+    next ??= previous.then(() => {
+      next = null;
+      return scan();
+    });
+    previous = next.catch(() => undefined);
+    return next;
+  };
 }
 
 async function runJob(job: KernelRefsJob): Promise<void> {
@@ -86,8 +157,10 @@ export function kernelRefs(connection: number, root: string): KernelRefs {
     });
   }
 
+  const namespaces = cachedNamespaces();
   return {
-    mountPoints: async () => (await namespaceTables()).flatMap(({ table }) => pointsIn(table)),
+    mountPoints: sharedScan(async () =>
+      (await namespaceTables(await namespaces())).flatMap(({ table }) => pointsIn(table))),
     lookUp: (path) => runJob({ connection, path: posix.join(root, path) }),
     async leases() {
       const text = await fsp.readFile(`${procRoot()}/locks`, 'latin1');
