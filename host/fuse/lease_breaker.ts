@@ -18,10 +18,13 @@ import type { OpenFiles } from '../fs/open_files.js';
 import type { LockMode } from '../mount/op.js';
 import { MODE_NULL, MODE_READ, MODE_WRITE } from '../mount/op.js';
 import { asScoutfsError } from '../observe/errors.js';
+import { backoffMs } from '../util/async.js';
 import type { Node } from './nodes.js';
 
 /** A read of /proc/locks briefly blocks the lock calls of the whole host. */
 const POLL_MS = 1000;
+/** Each attempt to break a lease starts a process, and some leases can never be broken. */
+const RETRY_MAX_MS = 60_000;
 
 export interface LeaseParts {
   kernel: Pick<KernelRefs, 'leases' | 'breakLeases'>;
@@ -34,6 +37,8 @@ export class LeaseBreaker {
   /** For each watched file, the weakest mode of its lock since the previous poll. */
   private watched = new Map<number, LockMode>();
   private isPolling = false;
+  /** Consecutive failed polls. */
+  private failures = 0;
   private hasFailed = false;
 
   constructor(private readonly parts: LeaseParts, private readonly clock: Clock,
@@ -53,8 +58,8 @@ export class LeaseBreaker {
     if (this.isPolling || this.watched.size === 0) return;
 
     this.isPolling = true;
-    this.clock.after(POLL_MS, () => {
-      this.poll().catch((e: unknown) => { this.failed(e); }).finally(() => {
+    this.clock.after(backoffMs(POLL_MS, this.failures, RETRY_MAX_MS), () => {
+      this.poll().then(() => { this.failures = 0; }, (e: unknown) => { this.failed(e); }).finally(() => {
         this.isPolling = false;
         this.schedule();
       });
@@ -84,6 +89,7 @@ export class LeaseBreaker {
   }
 
   private failed(e: unknown): void {
+    this.failures++;
     if (this.hasFailed) return;
 
     this.hasFailed = true;

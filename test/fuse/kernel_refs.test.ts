@@ -142,3 +142,25 @@ t.test('leases are polled only while an open file lacks its lock', async (t) => 
   state.isOpen = false;
   t.notOk(await isPolling(), 'when the file is closed');
 });
+
+t.test('a lease that cannot be broken is retried with backoff', async (t) => {
+  let attempts = 0;
+  const leases: Lease[] = [];
+  const { clock, loseLock, ino } = await simSession(NO_SIZES, false, { log: () => undefined,
+    leases: {
+      lockModeOf: () => MODE_NULL,
+      files: { isOpenHere: () => true, isWritableHere: () => false },
+      kernel: {
+        leases: () => Promise.resolve(leases),
+        breakLeases() {
+          attempts++;
+          return Promise.reject(errnoError('EROFS'));
+        },
+      },
+    } });
+  leases.push({ ino, isWrite: false });
+
+  await loseLock();
+  await clock.advance(200_000);
+  t.equal(attempts, 8, 'after 1, 3, 7, 15, 31, 63, 123 and 183 s');
+});

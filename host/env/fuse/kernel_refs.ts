@@ -163,6 +163,9 @@ export function kernelRefs(connection: number, root: string): KernelRefs {
       (await namespaceTables(await namespaces())).flatMap(({ table }) => pointsIn(table))),
     lookUp: (path) => runJob({ connection, path: posix.join(root, path) }),
     async leases() {
+      const setting = `${procRoot()}/sys/fs/leases-enable`;
+      if (await fsp.readFile(setting, 'latin1').catch(() => '') === '0\n') return [];
+
       const text = await fsp.readFile(`${procRoot()}/locks`, 'latin1');
       return [...text.matchAll(LEASE_LINE)].filter(([, , on]) => on === device)
         .map(([, type, , ino]) => ({ ino: Number(ino), isWrite: type === 'WRITE' }));
