@@ -38,6 +38,10 @@ import { keyOf } from './recent_renames.js';
 import type { Request } from './request.js';
 
 const MOVE_WAIT_MS = 1000;
+/** EINTR is delayed by up to this long, so that a caller that retries does not spin. */
+const THROTTLE_MS = 30;
+/** Time without that delay, in which the move can get the lock that such a caller holds. */
+const THROTTLE_GAP_MS = 5;
 /** Time for a thread that found the dentry before the move to send its LOOKUP. */
 const SETTLE_MS = 100;
 /** After a failed move, LOOKUPs fail for this long before the next attempt. */
@@ -81,7 +85,15 @@ export class NestedMounts {
     // The lookup has set its bit in the open map. Without a reference, no FORGET clears that.
     if (r.entry.ino !== 0) nodes.settle(nodes.obtain(r.entry.ino));
     op(r).unlockAll();
-    throw new Wait(this.checks.getOrInsertComputed(link, () => this.check(link)));
+    const check = this.checks.getOrInsertComputed(link, () => this.check(link));
+    throw new Wait(check.catch((e: unknown) => this.throttle(e)));
+  }
+
+  private async throttle(error: unknown): Promise<never> {
+    const { clock } = this.parts;
+    const delayMs = THROTTLE_MS - clock.monotonicMs() % (THROTTLE_MS + THROTTLE_GAP_MS);
+    if (delayMs > 0 && asScoutfsError(error).errno === 'EINTR') await clock.sleep(delayMs);
+    throw error;
   }
 
   /** Only for root, because the name can bypass the permissions of a removed parent. */
