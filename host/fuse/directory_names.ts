@@ -95,11 +95,18 @@ export class DirectoryNames {
     return this.directories.get(parent)?.wasDrained === true ? this.link(parent, name) : undefined;
   }
 
-  /** The links along a path from the root, as far as they are known. */
-  along(path: string): Link[] {
+  /** The links from the root to `base` and then along `path`, as far as they are known. */
+  along(path: string, base = ROOT_INO): Link[] {
+    const start = this.directories.get(base);
     const links: Link[] = [];
+
+    // Outdated names can form a cycle.
+    for (let link = start?.link; link && !links.includes(link); link = link.parent.link) {
+      links.unshift(link);
+    }
+
     for (const name of path.split('/')) {
-      const link = (links.at(-1)?.child ?? this.obtain(ROOT_INO)).children?.get(name);
+      const link = (links.at(-1)?.child ?? start)?.children?.get(name);
       if (link === undefined) break;
       links.push(link);
     }

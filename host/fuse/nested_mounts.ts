@@ -185,7 +185,8 @@ export class NestedMounts {
 
   /** For each mount whose path has a matching link: the links from there to the mount point. */
   private async pathsFrom(matches: (link: Link) => boolean): Promise<Link[][]> {
-    return (await this.parts.kernel.mountPoints()).map((path) => this.names.along(path))
+    return (await this.parts.kernel.mountPoints())
+      .map(({ path, base }) => this.names.along(path, base))
       .filter((links) => links.some(matches)).map((links) => links.slice(links.findIndex(matches)));
   }
 

@@ -25,7 +25,7 @@ async function withMount() {
     mounts: {
       mountPoints() {
         kernel.scans++;
-        return Promise.resolve(kernel.points);
+        return Promise.resolve(kernel.points.map((path) => ({ path })));
       },
       lookUp(path) {
         if (!kernel.canMove) return Promise.reject(errnoError('EIO'));

@@ -19,6 +19,7 @@ import type { MountEntry } from '../os/mount_table.js';
 import { deviceOf, parseMountTable } from '../os/mount_table.js';
 import { procRoot } from '../os/proc.js';
 import { runCommand } from '../os/run_command.js';
+import { cachedStat } from '../os/syscalls.js';
 import { programUrl } from '../paths.js';
 
 export interface Lease {
@@ -26,10 +27,16 @@ export interface Lease {
   isWrite: boolean;
 }
 
+export interface MountPoint {
+  path: string;
+  /** The inode at which `path` starts, if only a chrooted process sees the mount. */
+  base?: number;
+}
+
 /** Paths start at the volume's root. */
 export interface KernelRefs {
   /** The mount points on the volume in all mount namespaces, as the kernel's dentries name them. */
-  mountPoints(): Promise<string[]>;
+  mountPoints(): Promise<MountPoint[]>;
   /** Walks to a directory, which moves its dentry there. */
   lookUp(path: string): Promise<void>;
   /** The leases and NFS delegations on the volume. */
@@ -148,19 +155,35 @@ async function runJob(job: KernelRefsJob): Promise<void> {
 export function kernelRefs(connection: number, root: string): KernelRefs {
   const device = deviceOf(connection).map((nr) => nr.toString(16).padStart(2, '0')).join(':');
 
-  function pointsIn(table: readonly MountEntry[]): string[] {
+  function pointsIn(table: readonly MountEntry[]): MountPoint[] {
     const own = new Map(table.filter((e) => e.minor === connection).map((e) => [e.id, e]));
     return table.flatMap(({ parent, dir }) => {
       const on = own.get(parent);
       return on === undefined ? []
-        : posix.relative(root, posix.join(on.root, dir.slice(on.dir.length)));
+        : { path: posix.relative(root, posix.join(on.root, dir.slice(on.dir.length))) };
     });
+  }
+
+  /** A chrooted process's table omits the mount that contains its root, but not those on it. */
+  async function pointsInChroot({ dir, table }: View): Promise<MountPoint[]> {
+    if (table.some((e) => e.dir === '/')) return [];
+
+    const stat = await cachedStat(`${dir}/root`).catch(() => null);
+    if (stat?.device !== deviceOf(connection).join(':')) return [];
+
+    return table.filter((e) => e.parent === stat.mountId)
+      .map((e) => ({ path: e.dir.slice(1), base: Number(stat.ino) }));
   }
 
   const namespaces = cachedNamespaces();
   return {
-    mountPoints: sharedScan(async () =>
-      (await namespaceTables(await namespaces())).flatMap(({ table }) => pointsIn(table))),
+    mountPoints: sharedScan(async () => {
+      const points: MountPoint[][] = [];
+      for (const view of await namespaceTables(await namespaces())) {
+        points.push(pointsIn(view.table), await pointsInChroot(view));
+      }
+      return points.flat();
+    }),
     lookUp: (path) => runJob({ connection, path: posix.join(root, path) }),
     async leases() {
       const setting = `${procRoot()}/sys/fs/leases-enable`;
