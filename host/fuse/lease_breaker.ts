@@ -59,10 +59,11 @@ export class LeaseBreaker {
 
     this.isPolling = true;
     this.clock.after(backoffMs(POLL_MS, this.failures, RETRY_MAX_MS), () => {
-      this.poll().then(() => { this.failures = 0; }, (e: unknown) => { this.failed(e); }).finally(() => {
-        this.isPolling = false;
-        this.schedule();
-      });
+      this.poll().then(() => { this.failures = 0; }).catch((e: unknown) => { this.failed(e); })
+        .finally(() => {
+          this.isPolling = false;
+          this.schedule();
+        });
     });
   }
 
