@@ -59,8 +59,11 @@ interface View {
 
 /** Other users of the thread pool wait behind these reads. */
 const READS_IN_FLIGHT = 8;
-/** unshare(2) and setns(2) create no process, so the last PID does not reveal them. */
+/** Limits how long an older process's unshare(2) goes unnoticed. */
 const NAMESPACES_MAX_AGE_MS = 1000;
+/** The last processes before a listing may not have called unshare(2) yet. */
+const YOUNG_PIDS = 16;
+const NEW_PIDS_MAX = 200;
 const LAST_PID_FIELD = 4;
 const LEASE_LINE = /^\d+: (?:LEASE|DELEG) +\w+ +(READ|WRITE) +\S+ (\w+:\w+):(\d+) /gm;
 
@@ -72,10 +75,11 @@ export async function tableOf(dir: string): Promise<MountEntry[]> {
 const linkOf = (path: string): Promise<string | null> =>
   fsp.readlink(path, 'latin1').catch(() => null);
 
-async function listNamespaces(): Promise<Namespaces> {
+/** @param pids by default, all processes */
+async function listNamespaces(pids?: readonly string[]): Promise<Namespaces> {
   const root = procRoot();
-  const pids = (await fsp.readdir(root)).filter((name) => /^\d+$/.test(name));
-  const dirs = ['self', ...pids].map((pid) => `${root}/${pid}`);
+  pids ??= ['self', ...(await fsp.readdir(root)).filter((name) => /^\d+$/.test(name))];
+  const dirs = pids.map((pid) => `${root}/${pid}`);
 
   const links = new Map<string, string | null>();
   await forEachLimit(dirs, READS_IN_FLIGHT, async (dir) => {
@@ -110,21 +114,30 @@ export async function namespaceTables(namespaces?: Namespaces): Promise<View[]> 
   return (await Array.fromAsync(views)).flat();
 }
 
-/** `listNamespaces`, but it reuses a recent list unless a process has been created since. */
+/** `listNamespaces`, but it reuses a recent list, and adds the namespaces of the newest PIDs. */
 function cachedNamespaces(): () => Promise<Namespaces> {
-  let cached: { namespaces: Namespaces; lastPid: string; expiresMs: number } | null = null;
+  let cached = { namespaces: new Map() as Namespaces, lastPid: 0, expiresMs: 0 };
 
   return async () => {
     const loadavg = await fsp.readFile(`${procRoot()}/loadavg`, 'latin1').catch(() => '');
-    const lastPid = loadavg.split(' ')[LAST_PID_FIELD];
-    if (lastPid === undefined) return listNamespaces();
-
+    const lastPid = Number(loadavg.split(' ')[LAST_PID_FIELD]);
+    const created = lastPid - cached.lastPid;
     const nowMs = realClock.monotonicMs();
-    if (cached?.lastPid === lastPid && nowMs < cached.expiresMs) return cached.namespaces;
 
-    const namespaces = await listNamespaces();
-    cached = { namespaces, lastPid, expiresMs: nowMs + NAMESPACES_MAX_AGE_MS };
-    return namespaces;
+    // The count is negative after the PIDs have wrapped around, and NaN without the file.
+    const isUsable = nowMs < cached.expiresMs && created >= 0 && created <= NEW_PIDS_MAX;
+    if (!isUsable) {
+      const namespaces = await listNamespaces();
+      cached = { namespaces, lastPid, expiresMs: nowMs + NAMESPACES_MAX_AGE_MS };
+      return namespaces;
+    }
+
+    const newest = Array.from({ length: created + YOUNG_PIDS }, (_, age) => `${lastPid - age}`);
+    const merged = new Map(cached.namespaces);
+    for (const [namespace, dirs] of await listNamespaces(newest)) {
+      merged.set(namespace, [...merged.get(namespace) ?? [], ...dirs]);
+    }
+    return merged;
   };
 }
 
