@@ -4,6 +4,7 @@
  */
 import t from 'tap';
 import type { Lease } from '../../host/env/fuse/kernel_refs.js';
+import { sharedScan } from '../../host/env/fuse/kernel_refs.js';
 import { OP } from '../../host/fuse/protocol.js';
 import { Request } from '../../host/fuse/request.js';
 import type { LockMode } from '../../host/mount/op.js';
@@ -24,7 +25,7 @@ async function withMount() {
     mounts: {
       mountPoints() {
         kernel.scans++;
-        return Promise.resolve(kernel.points);
+        return Promise.resolve(kernel.points.map((path) => ({ path })));
       },
       lookUp(path) {
         if (!kernel.canMove) return Promise.reject(errnoError('EIO'));
@@ -88,6 +89,19 @@ t.test('an I/O error detaches no mount', async (t) => {
   }
 });
 
+t.test('callers share only a scan that starts after their call', async (t) => {
+  let scans = 0;
+  const started = Promise.withResolvers<null>();
+  const scan = sharedScan(() => {
+    started.resolve(null);
+    return Promise.resolve(++scans);
+  });
+
+  const early = [scan(), scan()];
+  await started.promise;
+  t.strictSame(await Promise.all([...early, scan(), scan()]), [1, 1, 2, 2]);
+});
+
 t.test('leases are polled only while an open file lacks its lock', async (t) => {
   const state = { mode: MODE_WRITE as LockMode, isOpen: true, polls: 0, leases: [] as Lease[] };
   const broken: Lease[] = [];
@@ -127,4 +141,26 @@ t.test('leases are polled only while an open file lacks its lock', async (t) => 
   await loseLock();
   state.isOpen = false;
   t.notOk(await isPolling(), 'when the file is closed');
+});
+
+t.test('a lease that cannot be broken is retried with backoff', async (t) => {
+  let attempts = 0;
+  const leases: Lease[] = [];
+  const { clock, loseLock, ino } = await simSession(NO_SIZES, false, { log: () => undefined,
+    leases: {
+      lockModeOf: () => MODE_NULL,
+      files: { isOpenHere: () => true, isWritableHere: () => false },
+      kernel: {
+        leases: () => Promise.resolve(leases),
+        breakLeases() {
+          attempts++;
+          return Promise.reject(errnoError('EROFS'));
+        },
+      },
+    } });
+  leases.push({ ino, isWrite: false });
+
+  await loseLock();
+  await clock.advance(200_000);
+  t.equal(attempts, 8, 'after 1, 3, 7, 15, 31, 63, 123 and 183 s');
 });
