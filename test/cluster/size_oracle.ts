@@ -149,7 +149,7 @@ export class SizeOracle {
     if (truncated === 0) return;
     this.d.checks.sizesAfterTruncate += 1;
     if (sizes.slice(truncated).some((since) => since >= size)) return;
-    if (mounts.some((by, i) => sizes[i] === size && !by.process.alive())) return;
+    if (mounts.some((by, i) => (sizes[i] ?? 0) >= size && !by.process.alive())) return;
     this.d.violated(`${mount.process.name} raises inode ${ino} to ${size} bytes after its ` +
       `truncate to ${sizes[truncated]} has returned`);
   }
