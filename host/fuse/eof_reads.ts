@@ -8,6 +8,7 @@
  *
  * Invariants
  *   - a READ that is known to expose zeros fails instead
+ *   - an append that the kernel issues at its outdated size overlaps no reply that lowers it
  *   - an open file does not grow until a caller has applied the reply that lowers the size, because
  *     that caller zeroes the last page from the lower size on
  *
@@ -24,6 +25,7 @@ import { errnoError } from '../observe/errors.js';
 import type { Done } from './arguments.js';
 import { op } from './arguments.js';
 import type { CallerReturns } from './caller_returns.js';
+import { RETURN_POLL_MS } from './caller_returns.js';
 import type { Node } from './nodes.js';
 import type { PageCache } from './page_cache.js';
 import { PAGE_BYTES } from './ranges.js';
@@ -78,14 +80,29 @@ export class EofReads {
     // During a truncate the kernel ignores replies, so the caller could wait for a READ at EOF.
     const isDone = (): boolean => this.pages.hasParkedTruncate(node) || hasReturned();
     return this.callers.until(isDone).then(() => {
-      if (!r.isOvertaken) node.file.lowestApplied = size;
+      if (!r.isOvertaken && !this.pages.hasParkedTruncate(node)) node.file.lowestApplied = size;
     });
   }
 
-  /** Call before a direct WRITE. @throws Wait for the callers of `afterReply` */
-  requireApplied(node: Node): void {
+  /** Call before a direct WRITE. @throws Wait until the kernel has lowered its size */
+  beforeWrite(node: Node, isAppend: boolean): void {
     const shrinking = node.file.heldBy('shrink');
     if (shrinking !== null) throw new Wait(shrinking);
+
+    // Each append would make the kernel ignore the lower size, or raise it again.
+    if (isAppend && node.drainedOpen && this.pages.hasEofWaiter(node)) throw this.nextPoll();
+  }
+
+  /** Call before a reply with attributes. @throws Wait for a writer that would undo it */
+  beforeReply(r: Request, node: Node): void {
+    if (this.writers.get(node)?.() !== false) return;
+
+    r.isOvertaken = true;
+    throw this.nextPoll();
+  }
+
+  private nextPoll(): Wait {
+    return new Wait(this.clock.sleep(RETURN_POLL_MS));
   }
 
   /**

@@ -95,6 +95,11 @@ export class PageCache {
     return node.handles > 0 && this.parked(node).some((r) => r.waitsForData);
   }
 
+  /** Whether a READ waits for the kernel to lower its size (`eof_reads.ts`). */
+  hasEofWaiter(node: Node): boolean {
+    return this.parked(node).some((r) => r.opcode === P.OP.READ && r.sizePolls > 0);
+  }
+
   hasParkedTruncate({ ino }: Node): boolean {
     return [...this.host.parked()].some((r) => r.nodeid === ino && isTruncate(r));
   }

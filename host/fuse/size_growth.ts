@@ -57,6 +57,7 @@ export class SizeGrowth {
     if (node === undefined || r.replyIgnored || (attr.mode & S_IFMT) !== S_IFREG) return undefined;
     const { file } = node;
     file.noteReturned(r.pid);
+    if (attr.size < file.sizeMax) this.eof.beforeReply(r, node);
     if (file.sizeMin === attr.size && file.sizeMax === attr.size) return undefined;
     // A READ at EOF needs the kernel to adopt a smaller size, or it returns zeros.
     if (this.drain.pages.hasOfflineWaiter(node) && !this.eof.isRefreshing(node)) {

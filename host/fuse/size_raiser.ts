@@ -36,6 +36,7 @@ import { rangeOf } from './page_cache.js';
 import { OP, storeMessage } from './protocol.js';
 import { pagesOf, touches } from './ranges.js';
 import type { Request } from './request.js';
+import { noteOvertaken } from './request.js';
 
 /** One of this many pool threads may be sending a STORE. */
 const POOL_SHARE = 8;
@@ -123,6 +124,7 @@ export class SizeRaiser {
   private async raiseUnderLock(node: Node, attr: Attr): Promise<void> {
     const { callers, clock } = this.d;
     const { file } = node;
+    const { changes } = file;
     // The requests that have waited for the same lock run first, unless it is being revoked.
     const endMs = clock.monotonicMs() + GETATTR_WAIT_MS;
     const areFetched = (): boolean => file.hasPermissionsOf(attr) || !this.hasParkedGetattr(node);
@@ -131,9 +133,10 @@ export class SizeRaiser {
 
     // A truncate that is blocked drops the pages of this READ again.
     if (this.isTruncating(node) && !await this.truncateReturns(node, false)) return;
+    // A local change has brought the kernel's size up to date.
+    if (file.changes !== changes) return;
 
     await (this.storeOf(node, attr.size)?.raised ?? this.raise(node, attr.size));
-    for (const r of this.d.parked()) r.isOvertaken = true;
   }
 
   private hasParkedGetattr({ ino }: Node): boolean {
@@ -198,6 +201,7 @@ export class SizeRaiser {
     // A probe can block too.
     const setting = withTimeout(this.d.clock, RAISE_WAIT_MAX_MS, this.isSet(store, returned));
     store.raised = setting.then((isSet) => {
+      noteOvertaken(this.d.parked(), (ino) => ino === node.ino);
       if (isSet === true && file.changes === changes) file.raise(size);
     });
     return store.raised;

@@ -115,6 +115,24 @@ t.test('a file does not grow until a caller has applied its lower size', async (
   t.equal(await write(5), 8);
 });
 
+t.test('a steady appender cannot keep the kernel from lowering its size', async (t) => {
+  const writer = { isBusy: true, cpuMs: 0 };
+  const f = await served({
+    threadStateOf: (tid: number) => (tid === TID ? { ...writer } : { isBusy: false, cpuMs: 0 }),
+  });
+  await f.loseLock();
+  f.truncateDirectly(10);
+  await f.write(100n, 10, O_APPEND)();
+  f.kernel.size = 110n;
+  const [read, stat] = [f.read(OTHER_TID), f.stat(OTHER_TID)];
+  t.equal(await stat(50), 'waits', 'the writer would raise the size again');
+
+  const next = f.write(110n, 10, O_APPEND);
+  t.strictSame([await stat(50), await next()], [104, 'waits']);
+  f.kernel.size = 20n;
+  t.strictSame([await read(100), await next()], [20, 8]);
+});
+
 t.test('a zero-padded page is invalidated before the file grows over it', async (t) => {
   const f = await served();
   f.read();
