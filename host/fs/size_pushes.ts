@@ -30,8 +30,7 @@ export class SizePushes {
   /** Call in the tick in which the size has grown. */
   noteGrown(op: Op, lock: LockPtr, { ino, size, mode, uid, gid }: InodeRec): void {
     if (this.channel?.pushesSizes !== true) return;
-    // Waiting for an unknown answer would take as long as the push.
-    if (this.openFiles.isOpenElsewhere(op, lock, ino) === false) return;
+    if (!this.openFiles.mayBeOpenElsewhere(op, lock, ino)) return;
 
     const pushing = this.channel.pushSize({ ino, size, mode, uid, gid });
     const all = Promise.all([this.pending.get(op), pushing]).then(() => {

@@ -31,9 +31,7 @@ export interface MappedUnlockDeps {
 
 /** @throws Wait */
 function isShared({ openFiles }: MappedUnlockDeps, op: Op, ino: number): boolean {
-  const isOpen = openFiles.isOpenElsewhere(op, op.lockInode(ino, MODE_WRITE), ino);
-  if (isOpen instanceof Promise) throw new Wait(isOpen);
-  return isOpen;
+  return openFiles.mayBeOpenElsewhere(op, op.lockInode(ino, MODE_WRITE), ino);
 }
 
 /** Ends the operation. @param ready what its first run has waited for */

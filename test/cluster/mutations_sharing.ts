@@ -84,7 +84,7 @@ const MUTATIONS: readonly Mutation[] = [
     rule: 'the answer that no other mount has a file open ends with the grant (recovery.md 5.1)',
     apply: () => {
       const notOpen = new WeakMap<Open, Set<number>>();
-      return patch(OpenFiles, 'isOpenElsewhere', (real) =>
+      return patch(OpenFiles, 'mayBeOpenElsewhere', (real) =>
         function f(this: Open, op, lock, ino: number) {
           const inos = notOpen.getOrInsert(this, new Set());
           const answer = !inos.has(ino) && real.call(this, op, lock, ino);
@@ -96,7 +96,7 @@ const MUTATIONS: readonly Mutation[] = [
   {
     name: 'created-here-outlives-grant',
     rule: 'other mounts may have a new file open after the grant that created it (recovery.md 5.1)',
-    apply: () => patch(OpenFiles, 'isOpenElsewhere', (real) =>
+    apply: () => patch(OpenFiles, 'mayBeOpenElsewhere', (real) =>
       function f(this: Open, op, lock, ino: number) {
         return !(this as OpenFiles)['createdUnder'].has(ino) && real.call(this, op, lock, ino);
       }),
