@@ -8,7 +8,7 @@
  *
  * Invariants
  *   - a READ that is known to expose zeros fails instead
- *   - an append that the kernel issues at its outdated size overlaps no reply that lowers it
+ *   - while a READ waits, no append makes the kernel ignore or undo the lower size
  *   - an open file does not grow until a caller has applied the reply that lowers the size, because
  *     that caller zeroes the last page from the lower size on
  *
@@ -35,6 +35,8 @@ import type { Request } from './request.js';
 const SIZE_POLLS_MAX = 64;
 /** The limit for a READ that blocks a notification, and so possibly other mounts. */
 const DRAIN_SIZE_POLLS_MAX = 16;
+/** How often a reply waits for a steady appender. */
+const WRITER_POLLS_MAX = 16;
 /** In `Request.sizePolls`: the kernel's size cannot be probed. */
 const UNKNOWN = Infinity;
 
@@ -90,7 +92,9 @@ export class EofReads {
     if (shrinking !== null) throw new Wait(shrinking);
 
     // Each append would make the kernel ignore the lower size, or raise it again.
-    if (isAppend && node.drainedOpen && this.pages.hasEofWaiter(node)) throw this.nextPoll();
+    if (isAppend && node.drainedOpen && this.pages.hasEofWaiter(node)) {
+      throw new Wait(this.clock.sleep(RETURN_POLL_MS), { unlock: true, uninterruptible: true });
+    }
   }
 
   /** Call before a reply with attributes. @throws Wait for a writer that would undo it */
@@ -98,11 +102,9 @@ export class EofReads {
     if (this.writers.get(node)?.() !== false) return;
 
     r.isOvertaken = true;
-    throw this.nextPoll();
-  }
-
-  private nextPoll(): Wait {
-    return new Wait(this.clock.sleep(RETURN_POLL_MS));
+    // Only a READ holds back further appends.
+    if (r.sizePolls++ >= WRITER_POLLS_MAX && !this.pages.hasEofWaiter(node)) return;
+    throw new Wait(this.clock.sleep(RETURN_POLL_MS));
   }
 
   /**

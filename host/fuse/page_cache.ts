@@ -97,7 +97,8 @@ export class PageCache {
 
   /** Whether a READ waits for the kernel to lower its size (`eof_reads.ts`). */
   hasEofWaiter(node: Node): boolean {
-    return this.parked(node).some((r) => r.opcode === P.OP.READ && r.sizePolls > 0);
+    return this.parked(node)
+      .some((r) => r.opcode === P.OP.READ && r.sizePolls > 0 && !r.waitsForData);
   }
 
   hasParkedTruncate({ ino }: Node): boolean {

@@ -118,10 +118,14 @@ export class SizeRaiser {
     if (locker !== undefined && mayWaitLong(locker)) return;
 
     r.raisedSize = size;
-    throw new Wait(this.raiseUnderLock(node, { ...r.entry.attr }));
+    const { unique } = r;
+    throw new Wait(this.raiseUnderLock(node, { ...r.entry.attr }).then((isOutdated) => {
+      if (isOutdated && r.unique === unique) r.raisedSize = 0;
+    }));
   }
 
-  private async raiseUnderLock(node: Node, attr: Attr): Promise<void> {
+  /** @returns true if a local change has intervened, so that the size must be read again */
+  private async raiseUnderLock(node: Node, attr: Attr): Promise<boolean> {
     const { callers, clock } = this.d;
     const { file } = node;
     const { changes } = file;
@@ -132,11 +136,11 @@ export class SizeRaiser {
     await this.permissionsApplied(node);
 
     // A truncate that is blocked drops the pages of this READ again.
-    if (this.isTruncating(node) && !await this.truncateReturns(node, false)) return;
-    // A local change has brought the kernel's size up to date.
-    if (file.changes !== changes) return;
+    if (this.isTruncating(node) && !await this.truncateReturns(node, false)) return false;
+    if (file.changes !== changes) return true;
 
     await (this.storeOf(node, attr.size)?.raised ?? this.raise(node, attr.size));
+    return false;
   }
 
   private hasParkedGetattr({ ino }: Node): boolean {

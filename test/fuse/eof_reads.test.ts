@@ -133,6 +133,14 @@ t.test('a steady appender cannot keep the kernel from lowering its size', async 
   t.strictSame([await read(100), await next()], [20, 8]);
 });
 
+t.test('without a reader, a busy appender delays a stat only briefly', async (t) => {
+  const f = await served({ threadStateOf: (tid: number) => ({ isBusy: tid === TID, cpuMs: 0 }) });
+  await f.loseLock();
+  f.truncateDirectly(10);
+  await f.write(100n, 10, O_APPEND)();
+  t.equal(await f.stat(OTHER_TID)(20), 104);
+});
+
 t.test('a zero-padded page is invalidated before the file grows over it', async (t) => {
   const f = await served();
   f.read();

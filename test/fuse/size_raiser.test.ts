@@ -99,6 +99,14 @@ t.test('a READ and an OPEN wait for a size that nobody has pushed', async (t) =>
   t.strictSame(f.stores.map(({ size }) => size), [100n, 200n]);
 });
 
+t.test('an overwrite does not cancel the size that a READ waits for', async (t) => {
+  const f = await extended();
+  f.read();
+  f.send(TRUNCATER, OP.WRITE, f.ino, 0n, 0n, 1, 0, 0n, 1, 0, Buffer.from('y'));
+  await f.clock.advance(10);
+  t.strictSame(f.stores.map(({ size }) => size), [100n]);
+});
+
 t.test('no push makes the kernel ignore new permissions', async (t) => {
   const f = await extended();
   t.equal(await f.push(100, 0o100600)(0), true);
