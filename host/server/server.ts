@@ -532,6 +532,7 @@ export class Server {
     await reclaimMount(context, {
       locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
     }, rid);
+    services.sizes.reclaim(rid);
     running.holds.release(rid);
     running.known.delete(rid);
     trees.evicted.delete(rid);

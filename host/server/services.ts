@@ -62,7 +62,10 @@ export class ClientServices {
       },
     });
     this.locks = new LockServer<NetRequest>({
-      grant: (_rid, request, lock) => { request.respond(null, encode(LockGrant, lock)); },
+      grant: (rid, request, lock) => {
+        this.sizes.noteGrant(rid, lock.key);
+        request.respond(null, encode(LockGrant, lock));
+      },
       invalidate: (rid, lock) => {
         this.request(rid, NET_CMD_LOCK, encode(LockPlain, lock), (payload) => {
           this.locks.invalidated(rid, decode(LockPlain, payload));
@@ -103,6 +106,7 @@ export class ClientServices {
   greeted(rid: bigint, firstContact: boolean, hasFileLocks: boolean): void {
     this.liveness.connected(rid);
     if (firstContact) {
+      if (!this.recovery.pending(RECOV_GREETING, rid)) this.sizes.joined(rid);
       this.omap.add(rid);
       this.fileLocks.greeted(rid, hasFileLocks);
       this.locks.greeted(rid);
