@@ -113,7 +113,7 @@ export class CachedFile {
   truncate: { readonly tid: number; readonly repliedMs: number } | null = null;
   /** Writeback or a truncate has run since the last drain, so the kernel may hold back a copy. */
   mayHoldBack = false;
-  /** Who has got the last reply with new permissions, until it is known to have applied them. */
+  /** The caller of the last reply with new permissions, until it has applied them. */
   permissionsCaller: Caller | null = null;
   /** The lowest size that a caller has applied since the kernel's size could last be larger. */
   lowestApplied: BytePos = Infinity;

@@ -57,7 +57,8 @@ export class DirectoryNames {
   /** Records a rename on this mount. */
   noteRename(parent: number, name: Name, newParent: number, newName: Name,
     isExchange: boolean): void {
-    const [moved, target] = [this.noteRemoval(parent, name), this.noteRemoval(newParent, newName)];
+    const moved = this.noteRemoval(parent, name);
+    const target = this.noteRemoval(newParent, newName);
     if (moved !== null) this.noteEntry(newParent, newName, moved);
     if (target !== null && isExchange) this.noteEntry(parent, name, target);
   }
@@ -124,7 +125,8 @@ export class DirectoryNames {
   }
 
   private add(parentIno: number, name: string, ino: number): void {
-    const [parent, child] = [this.obtain(parentIno), this.obtain(ino)];
+    const parent = this.obtain(parentIno);
+    const child = this.obtain(ino);
     this.remove(parent.children?.get(name) ?? null);
     if (child.link !== null) {
       this.remove(child.previous);

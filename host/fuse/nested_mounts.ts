@@ -160,7 +160,8 @@ export class NestedMounts {
 
   private async moveAside(ino: number, parent: number): Promise<void> {
     const name = `.scoutfs-moving-${ino}`;
-    const [key, path] = [`${parent}/${name}`, await this.pathIn(parent, name)];
+    const key = `${parent}/${name}`;
+    const path = await this.pathIn(parent, name);
     this.temporary.set(key, ino);
     await this.parts.kernel.lookUp(path).finally(() => this.temporary.delete(key));
   }

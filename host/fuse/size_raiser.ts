@@ -7,7 +7,7 @@
  *
  * Invariants
  *   - the size is raised before an OPEN returns, before a READ fills a page, and before the
- *     response to a mount that has pushed it
+ *     response to a mount that has pushed it, unless a rule below or a time limit prevents that
  *   - nothing waits for the end of a STORE, whose page can be locked by a READ that waits for the
  *     pushing mount's lock
  *   - no STORE overtakes a reply with new permissions: the kernel would check the old ones
