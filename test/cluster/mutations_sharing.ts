@@ -73,6 +73,11 @@ const MUTATIONS: readonly Mutation[] = [
     apply: () => relayingWith(() => ({ greetingsOutstanding: () => false })),
   },
   {
+    name: 'size-relay-forgets-grants',
+    rule: 'a size is forwarded to every mount that has had the file\'s lock (net.md 2.2)',
+    apply: () => patch(SizeRelay, 'noteGrant', () => nothing),
+  },
+  {
     name: 'size-pushed-to-older',
     rule: 'only mounts that know PUSH_SIZE are sent it (net.md 2.2)',
     apply: () => patch(NetServer, 'sizeReceivers', () => function f(this: Open) {

@@ -285,7 +285,7 @@ void t.test('a page fault on a hole waits at the reserve, but a reader does not'
 void t.test('when the agents give up, only a page fault fails', async (tt) => {
   for (const [reason, mappable, expected] of [
     ['fault', 'direct', 'ENOSPC'], ['fault', 'buffered', 'ENOSPC'], ['other', 'direct', 'ENOSPC'],
-    ['other', 'buffered', 'ok'], ['copy', 'direct', 'ok'],
+    ['other', 'buffered', 'ok'], ['copy', 'direct', 'ok'], ['unknown', 'buffered', 'ENOSPC'],
   ] as const) {
     const r = new Rig(RESERVE_BYTES, 'local');
     r.exhaustedSeq = 1n << 40n;

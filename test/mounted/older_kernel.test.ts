@@ -14,6 +14,10 @@ const MISSING = 77;
 /** Nightly only. `kernels.test.ts` also runs it with the fallbacks for Linux 6.12. */
 const INODE_LIMIT =
   `python3 ${repoDir}/test/lib/inode_limit.py /tmp/v/mnt /run/scoutfs/f.* 1000 1300`;
+/** Twice the device. This kernel has no `/proc/TID/syscall`, which would show the page fault. */
+const FILL_MAPPING = `import mmap
+file = open('mnt/large', 'a+b'); file.truncate(64 << 20)
+mmap.mmap(file.fileno(), 0).write(b'x' * (64 << 20))`;
 
 /**
  * Each command is a Node process that starts on one slow CPU, so it may report its progress.
@@ -22,7 +26,7 @@ const INODE_LIMIT =
 const STORY = `set -e; s="node ${programPath('scoutfs')}"; mkdir /tmp/v /tmp/v/mnt; cd /tmp/v
 MAPPED="${BESIDE_MAPPING}"; UNMOUNT="${UNMOUNT_AND_KILL}"
 exec 3>&1 >out; trap 'echo "$(echo; cat out)" >&3' EXIT; uname -r
-truncate -s 9G meta; truncate -s 9G data
+truncate -s 9G meta; truncate -s 32M data
 $s mkfs -A -Q 0,127.0.0.1,19900 meta data >/dev/null
 $s mount -o metadev_path=meta,quorum_slot_nr=0 data mnt
 mkdir mnt/d; echo text >mnt/d/a; mv mnt/d/a mnt/d/b; ln mnt/d/b mnt/c; echo more >>mnt/c
@@ -39,6 +43,8 @@ insmod $(find ${process.env['UML'] ?? ''}/usr/lib/uml/modules -name overlay.ko)
 mkdir lower root mnt/upper mnt/work
 echo lower >lower/a; mount -t overlay -o lowerdir=lower,upperdir=mnt/upper,workdir=mnt/work x root
 echo upper >>root/a; xargs <root/a; umount root
+fallocate -l 28M mnt/filler; ulimit -c 0
+python3 -c "${FILL_MAPPING}" 2>/dev/null || kill -l $?
 cat mnt/f mnt/map
 $s umount mnt; ls -A mnt | wc -l
 helpers() { cat /proc/*/comm 2>/dev/null | grep -c scoutfs-sync || :; }
@@ -63,6 +69,7 @@ t.test('a volume under Linux 6.1', { skip }, (tt) => {
     tt.match(output, /^lower upper$/m, 'a file stays valid after its copy-up into an overlay');
     tt.match(output, /^first\nsecond\nthird\nfourth\nnew\n0$/m,
       'sync(2), syncfs(2) and umount(2) commit');
+    tt.match(output, /^BUS$/m, 'a write through mmap to a full device fails');
     tt.match(output, /^helpers 0\nloops 0$/m, 'nothing remains, also of killed daemons');
   }
   tt.end();

@@ -14,9 +14,10 @@ import { pidPath } from './proc.js';
  *   fault    a page fault outside any system call
  *   copy     sendfile, splice, copy_file_range or a kernel thread, which use the page cache with
  *            any handle
- *   other    another system call, or a thread that cannot be inspected
+ *   other    another system call
+ *   unknown  the thread cannot be inspected, or keeps running
  */
-export type SleepReason = 'fault' | 'copy' | 'other';
+export type SleepReason = 'fault' | 'copy' | 'other' | 'unknown';
 
 /** Among the fields after the command. */
 const STAT_FLAGS = 6;
@@ -35,6 +36,7 @@ export async function sleepReasonOf(tid: number): Promise<SleepReason> {
   if ((flags & PF_KTHREAD) !== 0) return 'copy';
 
   const { nr } = await sleepingCallOf(tid, POLLS_MAX).catch(() => ({ nr: NaN }));
+  if (Number.isNaN(nr)) return 'unknown';
   if (nr === -1) return 'fault';
   return HOST_ARCH?.copySyscalls.includes(nr) === true ? 'copy' : 'other';
 }
