@@ -87,13 +87,14 @@ export class EofReads {
   }
 
   /** Call before a direct WRITE. @throws Wait until the kernel has lowered its size */
-  beforeWrite(node: Node, isAppend: boolean): void {
+  beforeWrite(r: Request, node: Node, isAppend: boolean): void {
     const shrinking = node.file.heldBy('shrink');
     if (shrinking !== null) throw new Wait(shrinking);
 
     // Each append would make the kernel ignore the lower size, or raise it again.
     if (isAppend && node.drainedOpen && this.pages.hasEofWaiter(node)) {
-      throw new Wait(this.clock.sleep(RETURN_POLL_MS), { unlock: true, uninterruptible: true });
+      op(r).unlockAll();
+      throw new Wait(this.clock.sleep(RETURN_POLL_MS));
     }
   }
 

@@ -98,7 +98,7 @@ export class SizeRaiser {
     const isBusy = this.stores.size >= this.threads / 2 || this.storeOf(node, 0) !== undefined;
     if (locker !== undefined && (isBusy || mayWaitLong(locker))) return;
 
-    await this.raise(node, size);
+    await this.raise(node, size).raised;
   }
 
   /** Call before an OPEN, or a READ that fills pages. May change `r.entry`. @throws Wait */
@@ -139,8 +139,9 @@ export class SizeRaiser {
     if (this.isTruncating(node) && !await this.truncateReturns(node, false)) return false;
     if (file.changes !== changes) return true;
 
-    await (this.storeOf(node, attr.size)?.raised ?? this.raise(node, attr.size));
-    return false;
+    const store = this.storeOf(node, attr.size) ?? this.raise(node, attr.size);
+    await store.raised;
+    return store.rc === -ERRNO.ECANCELED;
   }
 
   private hasParkedGetattr({ ino }: Node): boolean {
@@ -176,7 +177,7 @@ export class SizeRaiser {
     const hasReturned = await this.truncateReturns(node, true);
     if (!hasReturned || node.file.changes !== changes || size <= node.file.sizeMin) return;
 
-    await this.raise(node, size);
+    await this.raise(node, size).raised;
     // No lock has kept other mounts from truncating the file meanwhile.
     node.file.mayLower(0);
   }
@@ -192,7 +193,7 @@ export class SizeRaiser {
       && this.d.pages.locksPages(r) && touches(rangeOf(r), page));
   }
 
-  private raise(node: Node, size: BytePos): Promise<void> {
+  private raise(node: Node, size: BytePos): Store {
     const { file } = node;
     const { changes } = file;
     const store: Store = { node, size, sentMs: Infinity, rc: null };
@@ -208,7 +209,7 @@ export class SizeRaiser {
       noteOvertaken(this.d.parked(), (ino) => ino === node.ino);
       if (isSet === true && file.changes === changes) file.raise(size);
     });
-    return store.raised;
+    return store;
   }
 
   private async send(store: Store, changes: number): Promise<number> {

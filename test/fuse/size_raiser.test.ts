@@ -107,6 +107,20 @@ t.test('an overwrite does not cancel the size that a READ waits for', async (t) 
   t.strictSame(f.stores.map(({ size }) => size), [100n]);
 });
 
+t.test('nor does one while the STORE waits for a thread', async (t) => {
+  const f = await extended();
+  for (let size = 1; size <= 8; size++) await f.push(size)(0);
+  const read = f.read();
+  await read(10);
+  f.send(TRUNCATER, OP.WRITE, f.ino, 0n, 0n, 1, 0, 0n, 1, 0, Buffer.from('y'));
+  await read(10);
+  t.ok(f.stores.length < 8, 'some wait');
+
+  for (const store of f.stores) store.end();
+  await read(10);
+  t.equal(f.stores.at(-1)?.size, 100n);
+});
+
 t.test('no push makes the kernel ignore new permissions', async (t) => {
   const f = await extended();
   t.equal(await f.push(100, 0o100600)(0), true);
