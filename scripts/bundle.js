@@ -30,7 +30,7 @@ const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merg
   'super/metrics/metrics_main.js', 'env/fuse/sync_helper_main.js', 'env/os/log_thread_main.js',
   'env/fuse/shrink_cache_main.js', 'archiver/pool/worker_main.js',
   'admin/doctor/state_probe_main.js', 'env/fuse/request_reader_main.js',
-  'env/fuse/kernel_refs_main.js',
+  'env/fuse/kernel_refs_main.js', 'env/pipeline/hash_main.js',
   'env/os/directory_child_main.js', 'archiver/recovery/offline/encode_main.js'];
 /** Loaded on first use, so that they do not slow the start of other commands. */
 const LAZY = ['env/archive_libs.js'];

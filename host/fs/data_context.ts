@@ -6,13 +6,16 @@ import type { Counters } from '../observe/counters.js';
 import type { BlockCache, Buffers } from './block_cache.js';
 import type { BlockMap, PendingWriteback, SpaceGate } from './block_map.js';
 import type { FsContext } from './context.js';
+import type { DataChecks } from './data_checks.js';
 import type { DataWaiters } from './data_waiters.js';
 import type { DataWriter } from './data_writer.js';
 import type { Extents } from './ext.js';
 import type { DataGuard } from './guard.js';
 import type { Inodes } from './inode.js';
 import type { ReadAhead } from './read_ahead.js';
+import type { ReadMap } from './read_map.js';
 import type { SizePushes } from './size_pushes.js';
+import type { VersionBarrier } from './version_barrier.js';
 import type { Xattrs } from './xattr.js';
 
 /** The dependencies of data operations, in addition to the file system context. */
@@ -22,6 +25,10 @@ export interface DataContext {
   readonly xattrs: Xattrs;
   readonly extents: Extents;
   readonly map: BlockMap;
+  readonly readMap: ReadMap;
+  readonly barrier: VersionBarrier;
+  /** Null with `verify_data=0`. */
+  readonly checks: DataChecks | null;
   /** Null where writers never wait for space. */
   readonly gate: SpaceGate | null;
   /** Null without a gate. */

@@ -34,6 +34,12 @@ export class HiddenXattrs {
     return values;
   }
 
+  /** @returns null if the file or the xattr does not exist @throws Wait */
+  get(op: Op, path: string, name: string): Uint8Array | null {
+    const ino = this.resolve(op, path);
+    return ino === null ? null : this.xattrs.get(op, ino, latin1Name(name));
+  }
+
   /** Sets a value, or removes it for null. @throws Wait, ENOSPC */
   write(op: Op, ino: number, name: string, value: Uint8Array | null): void {
     this.xattrs.set(op, ino, latin1Name(name), value, 0, () => true);

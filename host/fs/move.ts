@@ -40,6 +40,8 @@ export interface Move {
   end: BytePos;
   /** Offline blocks of the target are replaced, and its version stays. */
   stage: boolean;
+  /** An agent stages, and has compared the blocks with the target's record. */
+  isVerified: boolean;
   /**
    * Validates both files in each transaction, because they may have changed since the call began.
    * @throws the reason why the move is not allowed
@@ -87,27 +89,31 @@ export class Moves {
   move(op: Op, m: Move): Promise<void> {
     const pair = this.read(op, m.from, m.to);
     if (!isPos(targetOf(m, m.end))) throw errnoError('EFBIG');
-    this.cleanEnd(pair.fromLock, pair.from);
-    this.cleanEnd(pair.toLock, pair.to);
+    this.cleanEnd(op, pair.fromLock, pair.from);
+    this.cleanEnd(op, pair.toLock, pair.to);
     const last = lastOf(m);
     const claims = [
       { ino: m.from, first: m.fromBlock, last },
       { ino: m.to, first: m.toBlock, last: m.toBlock + last - m.fromBlock },
     ];
-    return this.exclusive.run(op, claims, async () => {
-      for (let at = m.fromBlock; at <= last;) {
-        const { next, failed, stop } = await this.d.sizes.after(op,
-          repeat(op, () => this.step(op, m, at)));
-        if (stop !== null) await this.space.ready(stop);
-        else if (failed !== null) throw errnoError(failed);
-        at = next;
-      }
-    });
+    // After a crash the source would have its blocks again, so the target must not overwrite them.
+    const settle = (): Promise<void> => this.d.barrier.durable(m.from);
+    return this.exclusive.run(op, claims, () => this.moveAll(op, m).finally(settle));
+  }
+
+  private async moveAll(op: Op, m: Move): Promise<void> {
+    for (let at = m.fromBlock; at <= lastOf(m);) {
+      const { next, failed, stop } = await this.d.sizes.after(op,
+        repeat(op, () => this.step(op, m, at)));
+      if (stop !== null) await this.space.ready(stop);
+      else if (failed !== null) throw errnoError(failed);
+      at = next;
+    }
   }
 
   /** @throws Wait until the bytes past EOF are zeroed */
-  private cleanEnd(lock: LockPtr, inode: InodeRec): void {
-    const tail = this.space.planZeroPastEof(lock, inode);
+  private cleanEnd(op: Op, lock: LockPtr, inode: InodeRec): void {
+    const tail = this.space.planZeroPastEof(op, lock, inode);
     if (tail === null) return;
     this.space.zeroTail(inode, tail);
     const busy = this.d.guard.conflict(inode.ino, tail.block, tail.block);
@@ -115,7 +121,7 @@ export class Moves {
   }
 
   private step(op: Op, m: Move, at: number): Pick<Plan, 'next' | 'failed'> & { stop: Stop | null } {
-    const { map, cx: { hold, clock }, waiters, counters } = this.d;
+    const { map, cx: { hold, clock }, waiters, counters, barrier, checks } = this.d;
     const pair = this.read(op, m.from, m.to);
     m.check(pair);
 
@@ -128,6 +134,8 @@ export class Moves {
 
     map.prefetchRange(pair.fromLock, m.from, at, lastOf(m), BATCH_EXTENTS);
     const { parts, next, failed } = this.plan(pair, m, at);
+    barrier.beforeChange(op, pair.fromLock, from);
+    if (!m.stage) barrier.beforeChange(op, pair.toLock, to);
     hold.begin(op);
     hold.declareUpdate(from, true);
     hold.declareUpdate(to, !m.stage);
@@ -149,6 +157,9 @@ export class Moves {
     for (const part of parts) {
       stop = this.movePart(pair, m, part);
       if (stop !== null) break;
+
+      const placed = { first: placeOf(m, part.start), last: placeOf(m, extEnd(part)) - 1 };
+      if (m.stage) checks?.noteStaged(to, placed, m.isVerified);
       moved = extEnd(part);
     }
     if (moved > at) to.size = maxPos(to.size, targetOf(m, minPos(posOfBlock(moved), m.end)));

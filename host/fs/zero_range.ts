@@ -72,13 +72,16 @@ export class ZeroRanges {
     if (!isPos(end)) throw errnoError('EFBIG');
 
     const call: Zeroing = { ino, mode, offset, end };
-    this.target(op, call, mode === PUNCH);
+    const { lock, inode } = this.target(op, call, mode === PUNCH);
+    this.d.checks?.beforeChange(op, lock, inode, BLOCK_MAX);
     const allocating = mode === PUNCH ? undefined
       : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
 
     // The kernel drops its pages only after success, and a failure can leave a part zeroed.
     const claim = { ino, first: blockOf(offset), last: blocksRoundUp(end) - 1, bytes: call };
-    const clear = (): Promise<void> => this.clear(op, caller, call);
+    // An append to a block that has become unwritten would overwrite the rest of it with zeros.
+    const settle = (): unknown => (mode === PUNCH ? null : this.d.barrier.durable(ino));
+    const clear = (): Promise<void> => this.clear(op, caller, call).finally(settle);
     return Promise.resolve(allocating).then(() => this.exclusive.run(op, [claim], clear));
   }
 
@@ -123,7 +126,7 @@ export class ZeroRanges {
     if (scanExtents(extents, op, lock, ino, rest, BLOCK_MAX, isOffline) !== null) return null;
 
     map.prefetchRange(lock, ino, first, last, TRUNCATE_BATCH_EXTENTS);
-    this.enter(op, inode);
+    this.enter(op, target);
     const { next, stop } = map.remove(lock, ino, inode, first, last, false, TRUNCATE_BATCH_EXTENTS);
     const lenBlocks = (next ?? last + 1) - first;
     const isDone = next === null || inode.offlineBlocks === 0;
@@ -134,12 +137,12 @@ export class ZeroRanges {
   }
 
   private zeroEdge(op: Op, call: Zeroing, block: number): void {
-    const { e, d: { extents, blocks, writer } } = this;
+    const { e, d: { extents, blocks, writer, barrier } } = this;
     const target = this.target(op, call);
     const { lock, inode } = target;
     const isMapped = extents.find(lock, inode.ino, block, e) && e.start <= block;
     if (!isMapped || !isOnline(e)) {
-      this.enter(op, inode);
+      this.enter(op, target);
       this.store(target, false);
       return;
     }
@@ -156,8 +159,12 @@ export class ZeroRanges {
     const beforeEof = old.subarray(from, Math.min(to, inBlock(inode.size)));
     const hasData = beforeEof.some((byte) => byte !== 0);
 
+    const pos = addPos(posOfBlock(block), from);
+    if (hasData) barrier.beforeWrite(op, lock, inode, pos);
+    else barrier.requireUncovered(op, inode.ino, pos);
+
     // Zeros are written again: a mount that crashed may have left them unflushed.
-    this.enter(op, inode);
+    this.enter(op, target);
     this.rewrite(inode.ino, blkno, old, from, to);
     this.store(target, hasData);
   }
@@ -181,7 +188,7 @@ export class ZeroRanges {
     const { ino, onlineBlocks, offlineBlocks } = inode;
     map.prefetchRange(lock, ino, first, last, TRUNCATE_BATCH_EXTENTS);
 
-    this.enter(op, inode);
+    this.enter(op, target);
     const done = call.mode === PUNCH
       ? map.remove(lock, ino, inode, first, last, false, TRUNCATE_BATCH_EXTENTS)
       : { next: map.markUnwritten(lock, inode, first, last, TRUNCATE_BATCH_EXTENTS), stop: null };
@@ -207,8 +214,9 @@ export class ZeroRanges {
   }
 
   /** Splitting an extent adds an item, so the metadata reserve is not available. */
-  private enter(op: Op, inode: InodeRec): void {
-    const { hold } = this.d.cx;
+  private enter(op: Op, { lock, inode }: Target): void {
+    const { barrier, cx: { hold } } = this.d;
+    barrier.beforeChange(op, lock, inode);
     hold.begin(op);
     hold.declareUpdate(inode, true);
     hold.hold(op, true);

@@ -111,6 +111,8 @@ const OWN = [
   'data_released_blocks', 'data_staged_blocks',
   // pages written through mmap that could not be stored
   'data_dropped_pages',
+  // online data that was compared with its archive record, could not be, or has differed from it
+  'data_checked_blocks', 'data_unchecked_reads', 'data_mismatches',
   // logs and records of failed mounts that this mount's server has replayed
   'sync_log_replays', 'sync_log_replayed_records',
   // this mount's sync log

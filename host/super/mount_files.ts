@@ -11,6 +11,7 @@
  *   next_ino                                         ours: likewise, core/load_gap.ts
  *   waiting_users, waiting_threads                   ours: likewise, fs/data_waiters.ts
  *   dropped_pages                                    ours: observe/dropped_pages.ts
+ *   data_mismatches                                  ours: observe/data_mismatches.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
  *   hold debug/holds                                 ours: for --online, observe/hold_lines.ts
  *   counters/<name>                                  upstream's 202

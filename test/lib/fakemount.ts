@@ -294,6 +294,7 @@ export class FakeMount {
         resizeDevices: () => Promise.reject(errnoError('ENOTCONN')),
       },
       failed: (what, e) => { this.failures.push(`${what}: ${String(e)}`); },
+      logError: (text) => { this.failures.push(text); },
     };
   }
 

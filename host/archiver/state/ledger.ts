@@ -29,6 +29,9 @@
  *     the mark is `revived`, or is `needed` and the file is partly offline
  */
 import type { Random } from '../../env/random.js';
+import { PIECES } from '../../observe/archive/pieces.js';
+import { CONTAINERS_DIR, STATE_DIR, ledgerDir, ledgerPath }
+  from '../../observe/archive/state_dir.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, decodeJson, encodeJson, fieldsOf, sha256Of, textOf, u64Of }
   from '../../observe/archive/stored.js';
@@ -36,7 +39,6 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { StoredCopy } from '../format/container_repack.js';
 import type { RowParts, XattrRow } from '../volume/row.js';
 import { xattrRowOf } from '../volume/row.js';
-import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { list, tuple } from './decoders.js';
@@ -44,14 +46,14 @@ import type { Marked } from './purge_marks.js';
 import { addMarks, decodeMarks } from './purge_marks.js';
 import { ON_LEDGER } from './xattrs.js';
 
-export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
+export { CONTAINERS_DIR, PIECES, ledgerDir, ledgerPath };
+
 /** Passes take one directory at a time: it bounds their memory, and is their unit of progress. */
 export const LEDGER_DIRS = 256;
 export const DONE = ON_LEDGER.done.xattr;
 export const DEAD = ON_LEDGER.dead.xattr;
 const DIED = ON_LEDGER.died.xattr;
 export const EXPIRED = ON_LEDGER.expired.xattr;
-export const PIECES = ON_LEDGER.pieces.xattr;
 export const REPAIR = ON_LEDGER.repair.xattr;
 
 const ID_RANDOM_BITS = 20n;
@@ -156,14 +158,6 @@ export function newContainerKey(id: bigint, random: Random): string {
 export function containerOfKey(key: string): bigint | null {
   const id = /^c\/(\d{1,20})\.[0-9a-f]+\.tar(?:\.gz(?:\.age)?)?$/.exec(key)?.[1];
   return id === undefined ? null : BigInt(id);
-}
-
-export function ledgerDir(id: bigint): string {
-  return `${CONTAINERS_DIR}/${(id & 0xffn).toString(16).padStart(2, '0')}`;
-}
-
-export function ledgerPath(id: bigint): string {
-  return `${ledgerDir(id)}/${id}`;
 }
 
 /** @returns null if the inode is no ledger */

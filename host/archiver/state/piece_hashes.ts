@@ -16,26 +16,24 @@ import { hash as hashOnce } from 'node:crypto';
 import type { Pipeline, StreamHash } from '../../env/pipeline.js';
 import type { Window } from '../../env/pipeline/budget.js';
 import { JOBS_AHEAD } from '../../env/pipeline/hash.js';
-import { decodeJson, encodeJson } from '../../observe/archive/stored.js';
+import type { PieceHashes } from '../../observe/archive/pieces.js';
+import { checkOf, decodePieces, pieceOf, piecesName } from '../../observe/archive/pieces.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Tuning } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
-import { PIECES, ledgerPath, openForChange } from './ledger.js';
+import { ledgerPath, openForChange } from './ledger.js';
 import type { Segment } from './record.js';
+
+export type { PieceHashes };
+export { decodePieces, pieceOf, piecesName };
 
 /** More would not fit into an xattr value. */
 const PIECES_MAX = 1024;
-const HASH_BYTES = 32;
 /** A segment of up to so many pieces is always fetched whole. */
 const WHOLE_PIECES_MAX = 2;
 
 type Sizes = Pick<Tuning, 'segmentBytes' | 'pieceBytes'>;
-
-export interface PieceHashes {
-  /** The last piece can be shorter. */
-  readonly pieceBytes: number;
-  readonly hashes: Buffer;
-}
 
 /** Its `sha256` is that of its `hashes`, so it must reach no other process. */
 type Run = Segment & PieceHashes;
@@ -129,15 +127,6 @@ export function hashFor(pipeline: Pipeline, segment: Segment, urgent = false): S
     : pipeline.hash(segment.length, urgent);
 }
 
-export function pieceOf({ container, at, offset, length }: Segment,
-  { pieceBytes, hashes }: PieceHashes, nr: number): Segment {
-  return {
-    container, at: at + nr * pieceBytes, offset: offset + nr * pieceBytes,
-    length: Math.min(pieceBytes, length - nr * pieceBytes),
-    sha256: hashes.toString('hex', nr * HASH_BYTES, (nr + 1) * HASH_BYTES),
-  };
-}
-
 export function cutSegment(segment: Segment, pieces: PieceHashes): Segment[] {
   const length = Math.ceil(segment.length / pieces.pieceBytes);
   return Array.from({ length }, (_, nr) => pieceOf(segment, pieces, nr));
@@ -184,28 +173,6 @@ export function groupAdjacent<T>(items: readonly T[], segmentOf: (item: T) => Se
 
 export function runsOf(pieces: readonly Segment[], runBytesMax: number): Segment[] {
   return groupAdjacent(pieces, (piece) => piece, runBytesMax).map(runOf);
-}
-
-function checkOf({ sha256, length }: Segment, bytes: number, hashes: string): string {
-  return hashOnce('sha256', `${sha256} ${length} ${bytes} ${hashes}`);
-}
-
-/** The xattr of the container's ledger that has the hashes of a segment. */
-export function piecesName({ at }: Segment): string {
-  return `${PIECES}${at}`;
-}
-
-/** @returns null unless the value of that xattr has valid hashes for this segment */
-export function decodePieces(segment: Segment, value: Uint8Array | null | undefined):
-PieceHashes | null {
-  try {
-    const { bytes, hashes, check } = value ? decodeJson(value, piecesName(segment)) : {};
-    const isValid = typeof bytes === 'number' && typeof hashes === 'string' &&
-      check === checkOf(segment, bytes, hashes);
-    return isValid ? { pieceBytes: bytes, hashes: Buffer.from(hashes, 'base64') } : null;
-  } catch {
-    return null;
-  }
 }
 
 export async function storePieces(volume: Volume, segment: Segment, hasher: PieceHasher):

@@ -17,12 +17,12 @@ import { errnoError } from '../../observe/errors.js';
 import type { AccessTimes } from '../access_times.js';
 import { refsOf } from '../backrefs.js';
 import { repeat } from '../context.js';
-import type { Data } from '../data.js';
 import type { DataContext } from '../data_context.js';
 import type { Dirs } from '../dir.js';
 import { BLOCK_BYTES, BLOCK_MAX, newExt } from '../ext.js';
 import { fillAttr } from '../inode.js';
 import { InodeRec } from '../inode_item.js';
+import { zeroGaps } from '../read_map.js';
 import type { Attr } from '../vfs.js';
 import type { Piece } from '../whole_blocks.js';
 import { placeIn } from '../whole_blocks.js';
@@ -42,7 +42,6 @@ const NO_CONTENTS = new Uint8Array(0);
 
 export interface DescribeDeps {
   data: DataContext;
-  files: Pick<Data, 'mapRead'>;
   dirs: Pick<Dirs, 'readlink'>;
   atimes: Pick<AccessTimes, 'overlay'> | null;
   handles: Handles;
@@ -85,7 +84,7 @@ export class Describer {
    * @returns false if there is no room for it @throws Wait, ENOENT, E2BIG, EBUSY, EIO
    */
   add(op: Op, ino: number): boolean {
-    const { results, d: { data: { inodes, guard, cx }, files, dirs, handles } } = this;
+    const { results, d: { data: { inodes, guard, cx, readMap }, dirs, handles } } = this;
     const lock = op.lockInode(ino, MODE_READ);
     const inode = readLinked(inodes, lock, ino);
     if (this.refusesOpen && inode.isReg && handles(ino) !== 'none') throw errnoError('EBUSY');
@@ -108,10 +107,11 @@ export class Describer {
     if (!results.fits(lenBytes)) return false;
 
     const { bytes, view, end: at } = results;
-    // Not a Buffer, whose `fill` would reject the end of a partial last block.
     const image = contentsBytes === 0 ? NO_CONTENTS :
       new Uint8Array(bytes.buffer, bytes.byteOffset + at + lenBytes - contentsBytes, contentsBytes);
-    const pieces = hasData ? files.mapRead(lock, ino, 0, blocksRoundUp(inode.size) - 1, image) : [];
+    const pieces = !hasData || contentsBytes === 0 ? []
+      : readMap.pieces(lock, ino, { first: 0, last: blocksRoundUp(inode.size) - 1 });
+    if (hasData) zeroGaps(image, 0, pieces);
     if (target !== null) image.set(target);
     this.putAttributes(at, inode);
     view.setUint32(at + D.FLAGS, (inode.retained ? DESCRIBED_RETENTION : 0)

@@ -11,17 +11,13 @@
  */
 import { ROOT_INO } from '../../core/constants.js';
 import type { Items } from '../../core/items.js';
-import type { Op } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
-import { refsOf } from '../backrefs.js';
+import type { Link } from '../backrefs.js';
+import { linkOf, refsOf } from '../backrefs.js';
 import type { Handlers, Step } from './frame.js';
-import type { Values } from './struct.js';
-import { Dirent, InoPathResult } from './table.js';
+import { InoPathResult } from './table.js';
 import type { ArgOf } from './table.js';
 
-/** The longest record of one link. */
-const REF_BYTES_MAX = 288;
-const REF_NAME = 29;
 /** Maximum consecutive attempts that end at a directory without links. */
 const LOST_MAX = 10;
 /** Size of the result's header. The padding after it is left untouched. */
@@ -31,11 +27,6 @@ const NUL = Uint8Array.of(0);
 
 export interface PathDeps {
   items: Items;
-}
-
-interface Link {
-  at: Values<typeof Dirent.fields>;
-  name: Uint8Array;
 }
 
 export function pathIoctls(d: PathDeps): Handlers {
@@ -64,14 +55,6 @@ export function pathIoctls(d: PathDeps): Handlers {
       };
     },
   };
-}
-
-function linkOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint): Link | null {
-  const refs = refsOf(items, op, ino, dirIno, dirPos, REF_BYTES_MAX);
-  op.unlockAll();
-  if (refs === null || refs.nr === 0) return null;
-  const at = Dirent.decode(refs.bytes);
-  return { at, name: refs.bytes.subarray(REF_NAME, REF_NAME + at.nameLen) };
 }
 
 function pathStep(items: Items, arg: ArgOf<'INO_PATH'>): Step {

@@ -11,9 +11,18 @@ import { ARC } from './stored.js';
 export const STATE_DIR = '.scoutfs-archive';
 export const STATE_FILE = `${STATE_DIR}/state`;
 export const SPARE_DIR = `${STATE_DIR}/spare`;
+export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
 export const QUARANTINE_NAME = 'quarantine';
 /** The xattrs of `STATE_FILE` that cannot be derived again. `SPARE_DIR` has copies. */
 export const VITAL = [`${ARC}policy`, `${ARC}id`];
+
+export function ledgerDir(id: bigint): string {
+  return `${CONTAINERS_DIR}/${(id & 0xffn).toString(16).padStart(2, '0')}`;
+}
+
+export function ledgerPath(id: bigint): string {
+  return `${ledgerDir(id)}/${id}`;
+}
 
 /** @param record the xattr `arc.kit` @returns when the latest recovery kit was written */
 export function kitSecOf(record: Fields | null): number | null {

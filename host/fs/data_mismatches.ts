@@ -1,0 +1,72 @@
+/**
+ * Reports the files whose online data differs from their archive record.
+ *
+ * The reader only gets EIO, so each mismatch is counted, logged with the file's path, and listed
+ * for the agent and for `scoutfs doctor`.
+ */
+import type { Items } from '../core/items.js';
+import type { Clock } from '../env/clock.js';
+import { quotedPath } from '../env/os/path_bytes.js';
+import type { Counters } from '../observe/counters.js';
+import { C } from '../observe/counters.js';
+import type { DataMismatch } from '../observe/data_mismatches.js';
+import { pathOf } from './backrefs.js';
+import type { OpSource } from './vfs.js';
+
+/** Beyond this, the file with the oldest mismatch is only in the log. */
+const FILES_MAX = 1000;
+/** Mismatches of one file within this time get one log line. */
+const BURST_SEC = 60;
+const ADVICE = "Run 'scoutfs archive verify --online PATH', and then 'scoutfs archive resolve "
+  + "--keep copy PATH' to get the archived data back, or use '--keep disk' if the data on the "
+  + 'device is right, as after a crash of an earlier release or a rollback';
+
+export interface DataMismatchesDeps {
+  items: Items;
+  ops: OpSource;
+  clock: Clock;
+  counters: Counters;
+  logError(text: string): void;
+}
+
+export class DataMismatches {
+  /** In the order of their latest mismatch. */
+  private readonly files = new Map<number, DataMismatch>();
+
+  constructor(private readonly d: DataMismatchesDeps) {}
+
+  save(): DataMismatch[] {
+    return [...this.files.values()];
+  }
+
+  restore(files: readonly DataMismatch[]): void {
+    for (const file of files) this.files.set(file.ino, file);
+  }
+
+  note(ino: number, record: string, offset: number): void {
+    this.d.counters.inc(C.data_mismatches);
+
+    const atSec = this.d.clock.now().sec;
+    const before = this.files.get(ino);
+    if (before?.record === record && Math.abs(atSec - before.atSec) < BURST_SEC) return;
+
+    this.files.delete(ino);
+    this.files.set(ino, { ino, record, offset, atSec });
+    const [oldest = ino] = this.files.keys();
+    if (this.files.size > FILES_MAX) this.files.delete(oldest);
+    void this.log(ino, offset);
+  }
+
+  /** Call when a unit has matched. The device may have recovered. */
+  noteGood(ino: number, record: string, offset: number): void {
+    const file = this.files.get(ino);
+    if (file?.record === record && file.offset === offset) this.files.delete(ino);
+  }
+
+  private async log(ino: number, offset: number): Promise<void> {
+    const path = await pathOf(this.d.items, this.d.ops, ino).catch(() => null);
+    const name = path === null ? `inode ${ino}` : `${quotedPath(path)} (inode ${ino})`;
+    this.d.logError(`${name} differs from its archived copy at offset ${offset}, so reads fail `
+      + `with EIO. ${ADVICE}`);
+  }
+}
