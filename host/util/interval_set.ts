@@ -20,10 +20,6 @@ export class IntervalSet {
     this.fill(start, end, false);
   }
 
-  clear(): void {
-    this.bounds = [];
-  }
-
   /** The first number from `start` on that is not in the set. */
   firstAbsent(start: number): number {
     const at = lowerBound(this.bounds, (bound) => bound <= start);
