@@ -1,6 +1,6 @@
 /**
- * What `archive copy`, `release`, `verify --online` and `resolve` do with named files. The steps
- * and checks are the agent's.
+ * What `archive copy`, `release`, `verify`, `ls --sha256` and `resolve` do with named files. The
+ * steps and checks are the agent's.
  *
  * Invariant: this process's own waiters are served meanwhile, because these commands read files
  * that an agent can release.
@@ -17,6 +17,7 @@ import type { FileRecord } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { Side } from './resolve.js';
 import { resolveConflict } from './resolve.js';
+import { FileDigests } from './source/digests.js';
 
 /** A row has all paths of its inode, so reading it for each of many names takes quadratic time. */
 function inodesOf<F extends { ino: bigint }>(batch: readonly F[]): { ino: bigint; names: F[] }[] {
@@ -54,6 +55,10 @@ export class FileCommands {
 
   verifyOnline(ino: bigint, onRead?: (bytes: number) => void): Promise<OnlineVerdict> {
     return verifyOnline(this.ctx, this.stager, ino, onRead);
+  }
+
+  digests(mayDownload: boolean): FileDigests {
+    return new FileDigests(this.ctx, this.stager, mayDownload);
   }
 
   /** As `resolveConflict`. */

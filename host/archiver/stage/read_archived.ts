@@ -11,9 +11,11 @@ import type { StageService } from './stage.js';
 /**
  * Reads a record's data from the targets and checks it.
  * @param write can get a range again, and must not keep the bytes
+ * @param what the subject of an error message
  */
 export async function readArchived(ctx: Context, stager: StageService, record: FileRecord,
-  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined): Promise<void> {
+  write: (bytes: Uint8Array, offset: number) => Promise<unknown> | undefined,
+  what = 'the kept copy'): Promise<void> {
   const [unread] = await stager.fetcher.fetch(record.segments.map((segment) => ({ segment })), {
     write: async ({ segment }, data) => { await write(data, segment.offset); },
     stream: async ({ segment }, read) => {
@@ -28,6 +30,6 @@ export async function readArchived(ctx: Context, stager: StageService, record: F
   });
   if (unread === undefined) return;
   const [, { outcome, reason }] = unread;
-  throw outcome === 'lost' ? errnoError('EIO', `the kept copy cannot be read: ${reason}`)
-    : errnoError('EAGAIN', `the kept copy cannot be read now: ${reason}; try again later`);
+  throw outcome === 'lost' ? errnoError('EIO', `${what} cannot be read: ${reason}`)
+    : errnoError('EAGAIN', `${what} cannot be read now: ${reason}; try again later`);
 }

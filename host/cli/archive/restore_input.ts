@@ -1,5 +1,6 @@
 /**
- * Streams the paths of `restore --files-from`, from a file or standard input.
+ * Streams the paths of `restore --files-from`, or the lines of a manifest, from a file or standard
+ * input.
  *
  * Invariant: a list of paths with a NUL is split only there, so its paths can contain any newline.
  * Only a list without one, or UTF-16 text, is split into lines.
@@ -96,10 +97,15 @@ function splitPaths(head: Buffer, rest: Chunks): AsyncIterable<Buffer> {
   return splitAtNul(chunks);
 }
 
+/** Without their separators. @throws BAD_INPUT */
+export async function* readEntries(list: string): AsyncGenerator<Buffer, void> {
+  await using input = readInput(list);
+  yield* splitPaths(await readHead(input), input);
+}
+
 export async function* readPaths(list: string): AsyncGenerator<string, void> {
-  const input = readInput(list);
   try {
-    for await (const path of splitPaths(await readHead(input), input)) {
+    for await (const path of readEntries(list)) {
       if (path.length > 0) yield decodePath(path);
     }
   } catch (e) {
@@ -107,7 +113,5 @@ export async function* readPaths(list: string): AsyncGenerator<string, void> {
     if (code !== BAD_INPUT) throw e;
     throw new UsageError(`${escapePath(list)} is not a list of paths: ${message}; `
       + 'give one path per line, or end each path with one NUL');
-  } finally {
-    await input.return();
   }
 }

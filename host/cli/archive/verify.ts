@@ -12,6 +12,7 @@ import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { archiveCommand, messageOf, showBytes, withArchive, withProgress } from './session.js';
+import { runVerifyManifest } from './verify_manifest.js';
 import { runVerifyOnline } from './verify_online.js';
 import { runVerifySource } from './verify_source.js';
 
@@ -115,10 +116,18 @@ export const verifyCommand = archiveCommand({
       description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' },
     { long: 'source', value: 'SOURCE',
       description: 'Check that the archive of the directory PATH has every file of SOURCE' },
+    { long: 'manifest', value: 'FILE', description:
+      'Check that the archive has every file of a sha256sum or BagIt manifest, relative to PATH' },
+    { long: 'read',
+      description: 'With --manifest, download offline files that are sparse or above 1 GiB' },
   ],
   failureStatus: CANNOT_RUN_STATUS,
   printsAdvice: true,
   run: (args, io) => {
+    const manifest = args.value('manifest');
+    if (manifest !== undefined) return runVerifyManifest(args, io, manifest);
+    if (args.flag('read')) throw new UsageError('--read needs --manifest FILE');
+
     const source = args.value('source');
     if (source !== undefined) return runVerifySource(args, io, source);
     return (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io);

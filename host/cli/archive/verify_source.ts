@@ -5,6 +5,7 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
+import type { MountedVolume } from '../../archiver.js';
 import { Directory, SourceComparison } from '../../archiver.js';
 import { limitHeap } from '../../env/heap.js';
 import { isBelow, mountOf, mountOn, mountTable } from '../../env/os/mount_table.js';
@@ -72,6 +73,26 @@ function checkMounted(io: CommandIo, realSource: string): void {
   }
 }
 
+export async function statDirectory(volume: MountedVolume, path: Buffer): Promise<fs.BigIntStats> {
+  const dir = await fs.promises.stat(path, { bigint: true }).catch(cannotOpen(path));
+  if (dir.isDirectory() && dir.dev === volume.root.dev) return dir;
+  throw errnoError('ENOTDIR', `${quotedPath(path)} is not a directory of the volume`);
+}
+
+export function printOutcome(io: CommandIo, outcome: string, path: Buffer, reason?: string): void {
+  const line = `${outcome.padEnd(10)} ${quotedPath(path)}`;
+  io.out(reason === undefined ? line : `${line}: ${printable(reason)}`);
+  io.result({ outcome, ...bytesJson('path', path), reason: reason ?? null });
+}
+
+/** @param problem of the catalogue */
+export function printSummary(io: CommandIo, { same, ...others }: Record<string, number>,
+  amount: { files: number; bytes: number }, problem: string | null): void {
+  io.out(`${same} same (${amountText(amount)}), ${
+    Object.entries(others).map(([outcome, count]) => `${count} ${outcome}`).join(', ')}`);
+  if (problem !== null) io.err(`scoutfs: archive verify: ${printable(problem)}`);
+}
+
 export function runVerifySource(args: Args, io: CommandIo, sourceText: string): Promise<number> {
   if (args.flag('online')) throw new UsageError('give either --online or --source');
   if (args.values('source').length > 1) {
@@ -85,10 +106,7 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
 
   limitHeap();
   return withArchive(args, io, async (ctx, volume) => {
-    const dir = await fs.promises.stat(dirPath, { bigint: true }).catch(cannotOpen(dirPath));
-    if (!dir.isDirectory() || dir.dev !== volume.root.dev) {
-      throw errnoError('ENOTDIR', `${quotedPath(dirPath)} is not a directory of the volume`);
-    }
+    const dir = await statDirectory(volume, dirPath);
 
     const warnIfStalled = stallWarning(io);
     await using source = await withProgress(io, () => { warnIfStalled(sourcePath, 0); },
@@ -101,22 +119,17 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
       { same: 0, differs: 0, changed: 0, missing: 0, unarchived: 0, exempt: 0, unreadable: 0 };
     const amount = { files: 0, bytes: 0 };
     let attributes = 0;
-    const print = (outcome: string, path: Buffer, reason?: string): void => {
-      const line = `${outcome.padEnd(10)} ${quotedPath(path)}`;
-      io.out(reason === undefined ? line : `${line}: ${printable(reason)}`);
-      io.result({ outcome, ...bytesJson('path', path), reason: reason ?? null });
-    };
     const comparison = new SourceComparison(ctx, dir, (entry) => {
       const { path, outcome, reason, file } = entry;
       counts[outcome]++;
       if (outcome !== 'same') {
-        print(outcome, path, reason);
+        printOutcome(io, outcome, path, reason);
         return;
       }
 
       if (entry.hasOtherOwnerOrMode === true && !isBucket) {
         attributes++;
-        print('attributes', path, 'it has another owner, group or mode');
+        printOutcome(io, 'attributes', path, 'it has another owner, group or mode');
       }
       if (file !== undefined) {
         amount.files++;
@@ -129,15 +142,13 @@ export function runVerifySource(args: Args, io: CommandIo, sourceText: string): 
       warnIfStalled(comparison.currentPath, comparison.readBytes);
     }, () => comparison.run(source, paceOutput), toolProgress(io));
 
-    const { same, ...others } = counts;
-    const isArchived = problem === null && Object.values(others).every((count) => count === 0);
+    const isArchived = problem === null &&
+      Object.entries(counts).every(([outcome, count]) => outcome === 'same' || count === 0);
     if (isArchived && amount.files === 0) {
       throw errnoError('ENOENT', `${quotedPath(sourcePath)} has no files; is it mounted?`);
     }
 
-    io.out(`${same} same (${amountText(amount)}), ${
-      Object.entries(others).map(([outcome, count]) => `${count} ${outcome}`).join(', ')}`);
-    if (problem !== null) io.err(`scoutfs: archive verify: ${printable(problem)}`);
+    printSummary(io, counts, amount, problem);
     const passed = isArchived && attributes === 0;
     io.result({ passed, ...counts, attributes, ...amount, read_bytes: comparison.readBytes,
       catalogue_error: problem });

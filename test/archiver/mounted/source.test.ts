@@ -1,6 +1,7 @@
 /**
  * A migration as docs/migrate.md describes it, to an encrypted bucket and to tape: the page's rsync
  * pass, and `archive verify --source`. `archiver/source` has the faults on a simulated volume.
+ * The same tree serves `ls --sha256` and `verify --manifest`, with sha256sum(1) as their oracle.
  */
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -209,6 +210,66 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
     const result = await archive('verify', '--source', join(second, 'old/moved'), dir);
     rig.must('umount', second);
     t.match(result, { status: 2, err: /is in the volume itself/ });
+  });
+
+  const manifest = rig.path('SHA256SUMS');
+  const check = (...args: string[]): Promise<Result> => archive('verify', '--manifest', ...args);
+
+  await t.test('a manifest is printed and checked without a download', async (t) => {
+    const odd = String.raw`echo odd >$'back\\slash\r'`;
+    sh(`${odd}; cd ${dir}; ${odd}`, source);
+    t.match(await archive('copy', dir), { status: 0 });
+    s3.requests.length = 0;
+
+    sh(`${process.execPath} ${rig.program} archive ls --sha256 . >own; mv own ${manifest}`, dir);
+    inSource(`sha256sum --check --strict ${manifest}
+      find . -type f -exec sha256sum {} + | sort | cmp - <(sort ${manifest})`);
+    t.match(await check(manifest, dir), { status: 0, err: /^$/, out: /^7 same \(7 files, 6.0 MiB\), 0/ });
+
+    const ops = s3.requests.filter(({ key }) => key.startsWith('p/c/')).map(({ op }) => op);
+    t.strictSame([...new Set(ops)], ['HeadObject']);
+    t.ok(rig.isOffline('old/film'));
+  });
+
+  await t.test('the exceptions of a manifest are listed', async (t) => {
+    sh('mkdir bag bag/data; : >bag/bagit.txt; echo a | tee bag/data/{100%,changed,open,../../outside}', rig.mnt);
+    const bag = rig.file('bag');
+    t.match(await archive('copy', bag, rig.file('outside')), { status: 0 });
+    sh(`echo a >data/new; sum=$(echo a | sha256sum | cut -c -64)
+      printf "$sum %s\\r\\n" data/{100%25,gone,new,open} ../outside ${rig.file('outside')} >manifest-sha256.txt
+      echo b | sha256sum | sed s,-,data/changed, >>manifest-sha256.txt`, bag);
+
+    await using writer = await fs.promises.open(join(bag, 'data/open'), 'r+');
+    const [checked, listed] =
+      [await check(join(bag, 'manifest-sha256.txt')), await archive('ls', '--sha256', join(bag, 'data'))];
+    await writer.close();
+    t.strictSame([checked.status, checked.out.trimEnd().split('\n')], [1, [
+      "missing    'data/gone'",
+      "unarchived 'data/new': it has no copy yet",
+      "unarchived 'data/open': it is open for writing",
+      "missing    '../outside': it is outside the directory that is checked",
+      `missing    '${rig.file('outside')}': it is outside the directory that is checked`,
+      "changed    'data/changed': it has another SHA-256",
+      '1 same (1 file, 2 B), 1 changed, 3 missing, 2 unarchived, 0 unreadable, 0 unchecked',
+    ]]);
+    t.strictSame([listed.status, listed.out.match(/[^/\n]+$/gm)], [1, ['100%', 'changed']]);
+    t.match(listed.err, /new': not listed: it has no copy yet\n.*open': not listed: it is open/);
+  });
+
+  await t.test('an offline sparse file needs --read, and is not staged', async (t) => {
+    const sparse = rig.file('sparse');
+    const out = sh(`echo head >${sparse}; truncate -s 20M ${sparse}; sha256sum ${sparse} | tee ${manifest}`);
+    t.match(await archive('copy', sparse), { status: 0 });
+    t.match(await archive('release', sparse), { status: 0 });
+
+    t.match(await archive('ls', '--sha256', sparse), { status: 4, out: /^$/, err: /sparse': .*add --read/ });
+    t.match(await check(manifest), { status: 4, out: /^unchecked .*sparse': .*add --read/ });
+    t.match(await archive('ls', '--sha256', '--read', sparse), { status: 0, out });
+    t.match(await check(manifest, '--read'), { status: 0 });
+    t.equal(rig.must('stat', '-s', 'online_blocks', sparse).trim(), '0');
+
+    fs.appendFileSync(manifest, 'truncated');
+    t.match(await check(manifest, '--read'), { status: 2, err: /line 2 is not a checksum/ });
   });
 
   await t.test('a tape target that cannot be listed fails the comparison', async (t) => {

@@ -16,13 +16,12 @@ import { mapAhead } from '../../../util/async.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { Directory } from '../../restore/directory.js';
 import type { Context } from '../../store/context.js';
-import { missingDrives } from '../../store/drives.js';
 import type { FileView } from '../../store/inspect.js';
 import { VIEW_PARTS, inspectRow } from '../../store/inspect.js';
 import { RowLookup } from '../../volume/row_pages.js';
 import type { Compare } from './contents.js';
 import { SOURCE_THREADS, SourceContents, coverFile } from './contents.js';
-import { checkEvidence, whyUnarchived, writeCatalogue } from './evidence.js';
+import { confirmPages, whyUnarchived } from './evidence.js';
 import type { Result, SourceEntry } from './outcome.js';
 import {
   CHANGED_IN_SOURCE, MISSING, OTHER_TYPE, SAME, changed, sourceError, sourceInVolume, unarchived,
@@ -77,56 +76,19 @@ export class SourceComparison {
     return this.contents.currentPath ?? this.walk.currentPath;
   }
 
-  /**
-   * @param source is closed at the end of the walk
-   * @param pace waits until the reader of the reports has caught up
-   * @returns null if the catalogue on every target has the entries, and otherwise the problem
-   * @throws NOT_OWNER
-   */
-  async run(source: Directory, pace?: () => Promise<void>): Promise<string | null> {
-    const { ctx } = this;
-    await this.checkTargets();
+  /** As `confirmPages`. @param source is closed at the end of the walk */
+  run(source: Directory, pace?: () => Promise<void>): Promise<string | null> {
+    return confirmPages(this.ctx, this.comparePages(source), this.report, pace);
+  }
 
+  private async *comparePages(source: Directory): AsyncGenerator<SourceEntry[]> {
     await using walk = this.walk;
     const pages = mapAhead(walk.pages(source, this.dir.ino), SOURCE_THREADS,
       (steps) => this.comparePage(steps));
-    let equal: SourceEntry[] = [];
-    let segments = 0;
     for await (const page of pages) {
-      for (const entry of page) {
-        if (entry.finished !== undefined) await walk.finish(entry.finished);
-        if (entry.outcome !== 'same') {
-          this.report(entry);
-          continue;
-        }
-
-        equal.push(entry);
-        segments += Math.max(1, entry.file?.record?.segments.length ?? 0);
-      }
-      await pace?.();
-      if (segments < ctx.tuning.batchFiles) continue;
-
-      await checkEvidence(ctx, equal, this.report);
-      equal = [];
-      segments = 0;
+      for (const { finished } of page) if (finished !== undefined) await walk.finish(finished);
+      yield page;
     }
-
-    await checkEvidence(ctx, equal, this.report);
-    return await writeCatalogue(ctx);
-  }
-
-  /** Finds at once what would otherwise show only after hours of reading. */
-  private async checkTargets(): Promise<void> {
-    const { ctx } = this;
-    if (ctx.targets.all.length === 0) throw errnoError('ENOENT', 'the policy has no targets');
-
-    const missing = (await missingDrives(ctx.targets, ctx)).find(({ isCertain }) => isCertain);
-    if (missing !== undefined) throw errnoError('EIO', missing.message);
-
-    await ctx.checkOwner();
-    const problem = await writeCatalogue(ctx);
-    if (problem === null) return;
-    ctx.log.warn(`the comparison continues, but fails unless this is fixed: ${problem}`);
   }
 
   private async comparePage(steps: readonly Step[]): Promise<Exclude<Step, Pair>[]> {

@@ -1,6 +1,6 @@
 /**
- * Checks that the targets can return the entries that equal their source. Erasing the source is a
- * release, so it needs the same evidence (`reclaim/release_evidence.ts`).
+ * Checks that the targets can return the entries that equal their source or manifest. Erasing the
+ * source is a release, so it needs the same evidence (`reclaim/release_evidence.ts`).
  *
  * Invariants
  *   - a file is read again after the catalogue was listed, and its present record is checked.
@@ -8,7 +8,7 @@
  *   - a copy on a moved target counts only if it has been read there
  *   - an entry without data is covered only by `writeCatalogue`, which must end a comparison
  */
-import { asScoutfsError } from '../../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { forEachLimit } from '../../../util/async.js';
 import { catalogueNow } from '../../copy/catalogue_now.js';
 import type { Claim } from '../../reclaim/release_evidence.js';
@@ -16,8 +16,10 @@ import { Evidence } from '../../reclaim/release_evidence.js';
 import { BUSY_TEXT } from '../../state/busy.js';
 import { countsForPolicy } from '../../state/ledger.js';
 import { BUSY, CONFLICT, hasSameBytes } from '../../state/record.js';
+import { UNVERIFIED_TEXT } from '../../state/unverified.js';
 import { ignoreUnlessFatal, isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
+import { missingDrives } from '../../store/drives.js';
 import type { FileView, Ledgers } from '../../store/inspect.js';
 import { VIEW_PARTS, holds, inspectRow, protectionIn } from '../../store/inspect.js';
 import type { Moves } from '../../store/moved_targets.js';
@@ -25,23 +27,24 @@ import { isUnreadSinceMove, readMoves } from '../../store/moved_targets.js';
 import type { Read } from '../../volume/row_pages.js';
 import { byIno, rowPages } from '../../volume/row_pages.js';
 import type { Result, SourceEntry } from './outcome.js';
-import { MISSING, changed, unarchived, unreadable } from './outcome.js';
+import { CHANGED_IN_VOLUME, MISSING, unarchived, unreadable } from './outcome.js';
 
 /** An agent that copies and then releases a file moves it past the catalogue twice. */
 const CATALOGUE_ATTEMPTS = 3;
 
-const CHANGED_IN_VOLUME = changed('it changed in the volume during the comparison');
 const FLAWED = unarchived("its entry in the catalogue is incomplete; see 'scoutfs archive status'");
 
 /** `needsPart`: another catalogue part can remove the objection. */
 type Objection = Result & { needsPart?: boolean };
 
 /** Why the record of a file with data proves nothing, whatever the targets have. */
-export function whyUnarchived({ placement, names, record }: FileView): string | null {
+export function whyUnarchived({ placement, names, record, isUnverified }: FileView):
+string | null {
   if (placement.copies.length === 0) return 'the policy makes no copy of it';
   if (names.includes(CONFLICT)) {
     return "it has a conflict; see 'scoutfs archive resolve --keep SIDE PATH'";
   }
+  if (isUnverified) return UNVERIFIED_TEXT;
   if (record === null) return 'it has no copy yet';
   return record.inconsistentMs === undefined ? null : 'it was copied while it was being written';
 }
@@ -152,7 +155,7 @@ async function checkPage(ctx: Context, evidence: Evidence, page: readonly Read<S
 }
 
 /** Reports each of the entries, which are `same` so far. @throws NOT_OWNER */
-export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[],
+async function checkEvidence(ctx: Context, entries: readonly SourceEntry[],
   report: (entry: SourceEntry) => void, attempt = 1): Promise<void> {
   // Only a part shows which entries are incomplete, and the survey shows what a failure affects.
   await writeCatalogue(ctx);
@@ -181,4 +184,51 @@ export async function checkEvidence(ctx: Context, entries: readonly SourceEntry[
   }
 
   if (uncatalogued.length > 0) await checkEvidence(ctx, uncatalogued, report, attempt + 1);
+}
+
+/** Finds at once what would otherwise show only after hours of reading. */
+async function checkTargets(ctx: Context): Promise<void> {
+  if (ctx.targets.all.length === 0) throw errnoError('ENOENT', 'the policy has no targets');
+
+  const missing = (await missingDrives(ctx.targets, ctx)).find(({ isCertain }) => isCertain);
+  if (missing !== undefined) throw errnoError('EIO', missing.message);
+
+  await ctx.checkOwner();
+  const problem = await writeCatalogue(ctx);
+  if (problem === null) return;
+  ctx.log.warn(`the comparison continues, but fails unless this is fixed: ${problem}`);
+}
+
+/**
+ * Reports each entry. Those that are `same` so far are checked first, in batches.
+ * @param pace waits until the reader of the reports has caught up
+ * @returns null if the catalogue on every target has the entries, and otherwise the problem
+ * @throws NOT_OWNER
+ */
+export async function confirmPages(ctx: Context, pages: AsyncIterable<readonly SourceEntry[]>,
+  report: (entry: SourceEntry) => void, pace?: () => Promise<void>): Promise<string | null> {
+  await checkTargets(ctx);
+
+  let equal: SourceEntry[] = [];
+  let segments = 0;
+  for await (const page of pages) {
+    for (const entry of page) {
+      if (entry.outcome !== 'same') {
+        report(entry);
+        continue;
+      }
+
+      equal.push(entry);
+      segments += Math.max(1, entry.file?.record?.segments.length ?? 0);
+    }
+    await pace?.();
+    if (segments < ctx.tuning.batchFiles) continue;
+
+    await checkEvidence(ctx, equal, report);
+    equal = [];
+    segments = 0;
+  }
+
+  await checkEvidence(ctx, equal, report);
+  return await writeCatalogue(ctx);
 }

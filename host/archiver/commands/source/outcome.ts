@@ -1,5 +1,5 @@
 /**
- * The outcomes of comparing a source tree with the archive (`compare.ts`).
+ * The outcomes of comparing a source tree (`compare.ts`) or a manifest with the archive.
  */
 import { pathText } from '../../../env/os/path_bytes.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../../observe/errors.js';
@@ -21,10 +21,12 @@ export interface Result {
   file?: { size: number; record: FileRecord | null };
   /** Of an entry that is `same` otherwise. */
   hasOtherOwnerOrMode?: boolean;
+  /** Of a file that is `unreadable` only because its copy may not be downloaded. */
+  needsRead?: boolean;
 }
 
 export interface SourceEntry extends Result {
-  /** Relative to the source. */
+  /** Relative to the source, or as in the manifest. */
   path: Buffer;
   /** In the volume; 0 if it has no such name. */
   ino: bigint;
@@ -37,6 +39,7 @@ export const SAME: Result = { outcome: 'same' };
 export const MISSING: Result = { outcome: 'missing' };
 export const OTHER_TYPE = changed('it has another type');
 export const CHANGED_IN_SOURCE = changed('it changed in the source during the comparison');
+export const CHANGED_IN_VOLUME = changed('it changed in the volume during the comparison');
 
 const endsComparison = (e: unknown): boolean => isFatal(e) || asScoutfsError(e).code === IN_VOLUME;
 
