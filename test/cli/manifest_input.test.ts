@@ -51,5 +51,6 @@ void t.test('what is not a whole manifest is refused', async (t) => {
   for (const [line, error] of refusals) {
     for (const file of [undefined, BAG]) await t.rejects(namesIn(`${SHA}  a\n${line}\n`, file), error);
   }
+  await t.rejects(namesIn(`${SHA}  a\r${SHA}  b\r`), /line 1 ends with CR/);
   for (const text of ['', '\n# note\n']) await t.rejects(namesIn(text), /it lists no file/);
 });

@@ -18,6 +18,7 @@ const BAGIT = /^[ \t]*(?<escaped>\\)?(?<hash>[\da-f]+)(?: \*|[ \t]+)(?<name>[^ \
 const TAGGED =
   /^[ \t]*(?<escaped>\\)?(?<tag>[\w/-]+) ?\((?<name>.+)\) ?= ?(?<hash>[\da-f]+)[ \t]*$/is;
 const SKIPPED = /^(#|[ \t]*$)/;
+const CR_BEFORE_HASH = /\r[\da-f]{64}/i;
 const SHA256_DIGITS = 64;
 const ESCAPES = new Map([['\\\\', '\\'], ['\\n', '\n'], ['\\r', '\r']]);
 
@@ -38,6 +39,7 @@ function parseLine(line: string, lineNumber: number, isBag: boolean): ManifestEn
     ((isBag ? BAGIT : PLAIN).exec(line) ?? TAGGED.exec(line))?.groups
       ?? refuse('is not a checksum and a name');
 
+  if (CR_BEFORE_HASH.test(name)) refuse('ends with CR, not with LF or CRLF');
   if (tag !== undefined && !/^SHA(2?-)?256$/i.test(tag)) refuse('is for another algorithm');
   if (hash.length !== SHA256_DIGITS) {
     refuse(`has a checksum of ${hash.length} digits, not ${SHA256_DIGITS}`);

@@ -6,7 +6,8 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import { FileCommands, compareManifest } from '../../archiver.js';
 import { limitHeap } from '../../env/heap.js';
-import { decodePath, encodePath, realPath } from '../../env/os/path_bytes.js';
+import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
+import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
@@ -38,7 +39,12 @@ function directoryOf(args: Args, io: CommandIo, manifest: string): string | unde
 /** The volume of `-p PATH`, of DIR, or else of the first entry. */
 function volumePathOf(args: Args, dir: string | undefined, first: ManifestEntry): string {
   const name = decodePath(first.path.subarray(0, PATH_BYTES_MAX));
-  return args.value('path') ?? dir ?? existingAncestor(dirname(name));
+  const start = dir ?? existingAncestor(dirname(name));
+  if (args.rest().length === 0 && !isScoutfs(mountOf(realPath(start), mountTable()))) {
+    throw new UsageError(`the names of the manifest start in '${escapePath(realPath(start))}', `
+      + 'which is not in a volume: give the directory that has its files');
+  }
+  return args.value('path') ?? start;
 }
 
 export async function runVerifyManifest(args: Args, io: CommandIo, manifest: string):

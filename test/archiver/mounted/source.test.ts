@@ -270,6 +270,8 @@ t.test('a migration', { skip, timeout: TIMEOUT_MS }, async (t) => {
 
     fs.appendFileSync(manifest, 'truncated');
     t.match(await check(manifest, '--read'), { status: 2, err: /line 2 is not a checksum/ });
+    inSource(`sha256sum film >${manifest}`);
+    t.match(await check(manifest), { status: 2, err: /give the directory that has its files/ });
   });
 
   await t.test('a tape target that cannot be listed fails the comparison', async (t) => {
