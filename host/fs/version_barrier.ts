@@ -11,7 +11,7 @@
  * Spec: data.md 14.
  */
 import type { BytePos } from '../core/bytepos.js';
-import { blocksRoundUp, maxPos, minPos, posOfBlock } from '../core/bytepos.js';
+import { blocksRoundUp, maxPos, posOfBlock } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { Wait } from '../mount/op.js';
@@ -71,9 +71,10 @@ export class VersionBarrier {
   /** The blocks past the file's size are freed, so data that is written there gets other blocks. */
   noteTruncated({ ino, size }: InodeRec): void {
     const change = this.changes.get(ino);
-    if (change === undefined) return;
+    if (change === undefined || size >= change.coveredEnd) return;
 
-    change.coveredEnd = minPos(change.coveredEnd, posOfBlock(blocksRoundUp(size)));
+    // A write anywhere in the last block zeroes the bytes between the new size and its offset.
+    change.coveredEnd = posOfBlock(blocksRoundUp(size));
   }
 
   /** Resolves when the version that the file has left, if any, can no longer return in a crash. */
