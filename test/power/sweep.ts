@@ -1,10 +1,9 @@
 /**
  * The power-cut sweep: the fsync workload with a cut at every write and flush of both devices.
  *
- * Each cut yields several images, in which each device has lost all its unflushed pages, none, or
- * a random part. An image is skipped if an equal one had to keep the same fsyncs. The recovery of
- * one image per workload is swept in the same way. That image has the most acknowledged fsyncs
- * since a commit, which leaves recovery the most to do.
+ * Each cut yields several images (cuts.ts). One is skipped if an equal one had to keep the same
+ * fsyncs. The recovery of one image per workload is swept in the same way. That image has the most
+ * acknowledged fsyncs since a commit, which leaves recovery the most to do.
  *
  * Every image must pass `check`, mount, show a prefix of the operations that includes all
  * acknowledged fsyncs, and pass `check` after the unmount. What a recovered mount has shown must
@@ -13,8 +12,6 @@
  */
 import { checkVolume } from '../../host/tools/check.js';
 import { installMemoryPool, releaseMemories } from '../cluster/memory.js';
-import { seeded } from '../lib/core.js';
-import type { DeviceIo, Unflushed } from '../lib/sim_device.js';
 import { SimDevice } from '../lib/sim_device.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
@@ -22,6 +19,8 @@ import { SimWorld } from '../lib/simworld.js';
 import { compareReplays } from '../lib/sync_log_oracle.js';
 import { copyOf, repair } from '../repair/sync_log_scene.js';
 import { adopt, readMount } from './compare.js';
+import type { Cut } from './cuts.js';
+import { takeCuts } from './cuts.js';
 import type { Moment } from './model.js';
 import { Model } from './model.js';
 import { Violation, check, compare, end, momentOf, must } from './power.js';
@@ -30,9 +29,6 @@ import { mountOptions } from './suites.js';
 import { FSYNC_STEPS, HIDDEN_XATTRS, Work } from './workload.js';
 
 const DATA_BYTES = 8 * 2 ** 30;
-const OUTCOMES: readonly (readonly [meta: Unflushed, data: Unflushed])[] = [
-  ['lost', 'lost'], ['kept', 'lost'], ['lost', 'kept'], ['kept', 'kept'], ['random', 'random'],
-];
 
 export interface SweepOptions extends Pick<SuiteOptions, 'seed' | 'figures' | 'volume'> {
   /** Recovers only this many of the first cuts, evenly spaced, and as many second cuts. */
@@ -47,14 +43,7 @@ interface Expected {
   fsyncs: number;
 }
 
-interface Image extends Expected {
-  volume: SimVolume;
-  at: string;
-  /** Seeds the recovery, which is thus the same in a sample and in the full sweep. */
-  seed: number;
-  units: number;
-  lost: number;
-}
+type Image = Cut & Expected;
 
 /** Sweeps one workload. @throws Violation */
 export async function sweep(o: SweepOptions): Promise<void> {
@@ -168,39 +157,5 @@ async function recover(image: Image, o: SweepOptions, cutsAgain: boolean): Promi
 /** @returns a list that grows at every write and flush until the unmount */
 function takeImages(w: SimWorld, v: SimVolume, { figures }: SweepOptions, at: string,
   expectedNow: () => Expected): Image[] {
-  const images: Image[] = [];
-  const seen = new Set<string>();
-  const below = seeded(1 + w.below(1 << 30));
-  let event = 0;
-  const begun = (device: SimDevice, io: DeviceIo): void => {
-    if (io.kind === 'read') return;
-    event += 1;
-    figures.events += 1;
-    if (io.kind === 'write') figures.writes += 1;
-    const expected = expectedNow();
-    for (const [ofMeta, ofData] of OUTCOMES) {
-      const meta = cut(v.meta, ofMeta, below);
-      const data = cut(v.data, ofData, below);
-      const key = `${meta.key ?? event}, ${data.key ?? event}, ${expected.moment.floorStep}`;
-      if (seen.has(key)) continue;
-      seen.add(key);
-      images.push({
-        ...expected, volume: { meta: meta.device, data: data.device }, seed: below(1 << 30),
-        units: meta.units + data.units, lost: meta.lost + data.lost,
-        at: `${at}, cut at event ${event} (${io.user}: ${io.kind} of ${device.path} at ${
-          io.offset}; unflushed metadata ${ofMeta}, data ${ofData})`,
-      });
-    }
-  };
-  for (const device of [v.meta, v.data]) device.begun = (io) => { begun(device, io); };
-  return images;
-}
-
-/** Cuts of a device that have the same `key` hold the same writes. A torn one has no key. */
-function cut(from: SimDevice, unflushed: Unflushed, below: (n: number) => number):
-{ device: SimDevice; units: number; lost: number; key: string | null } {
-  const { device, report: { writes, units, lost } } = from.afterCut({ below }, unflushed);
-  const key = lost === 0 ? `all ${from.stats.writes}`
-    : lost === units ? `flushed ${from.stats.writes - writes}` : null;
-  return { device, units, lost, key };
+  return takeCuts(w, v, { figures, at, expectedNow, keyOf: ({ moment }) => moment.floorStep });
 }
