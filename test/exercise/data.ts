@@ -1,7 +1,7 @@
 /**
  * Random reads and writes of every kind, compared with an in-memory model.
  *
- * Each file is a window of bytes at a base offset: two at 0, one across 4 GiB, one across 2^53.
+ * Each file is a window of bytes at a base offset, such as 0, across 4 GiB or across 2^53.
  * Each has several open handles (cached, direct, O_DIRECT, appending), and sometimes a long-lived
  * shared mapping. Every operation is applied to the file and to the model, and every kind of read
  * must match the model. Operations that must fail, such as collapsing a range, must change nothing.
@@ -13,7 +13,7 @@ import type { Exerciser } from './exerciser.js';
 const PAGE = 4096;
 const FILE_MAX_BYTES = 384 * 1024;
 const IO_MAX_BYTES = 65_536;
-const BASES = [0n, 0n, 2n ** 32n - 64n * 4096n, 2n ** 53n - 32n * 4096n];
+const MIB = 1 << 20;
 const KEEP_SIZE = 1;
 /** fallocate modes that scoutfs does not have. */
 const REFUSED_MODES = [0x02, 0x08, 0x20, 0x40];
@@ -24,6 +24,23 @@ const HANDLE_FLAGS = {
   append: c.O.WRONLY | c.O.APPEND, sync: c.O.RDWR | c.O.SYNC,
 } as const;
 type HandleKind = keyof typeof HANDLE_FLAGS;
+
+/** Where a file's window begins, and how many bytes of fixed data the file has from offset 0. */
+interface Layout {
+  base: bigint;
+  headBytes?: number;
+}
+
+const SMALL: Layout = { base: 0n };
+const ACROSS_4_GIB: Layout = { base: 2n ** 32n - 64n * 4096n };
+const LAYOUTS: readonly Layout[] = [SMALL, SMALL, ACROSS_4_GIB, { base: 2n ** 53n - 32n * 4096n }];
+/** A segment above 8 MiB has a checksum for every 4 MiB. The dense file's window spans two. */
+const DENSE_BYTES = 12 * MIB - 16 * PAGE;
+export const ARCHIVED_LAYOUTS: readonly Layout[] = [
+  SMALL, SMALL, SMALL, SMALL, SMALL, ACROSS_4_GIB,
+  { base: BigInt(DENSE_BYTES), headBytes: DENSE_BYTES },
+  { base: BigInt(40 * MIB), headBytes: 9 * MIB + 1 },
+];
 
 type OpName = 'read' | 'write' | 'append' | 'truncate' | 'mapRead' | 'mapWrite' | 'map' | 'unmap' |
   'fallocate' | 'keepSize' | 'refused' | 'copy' | 'sync' | 'reopen' | 'seek' | 'stat' | 'trunc' |
@@ -44,7 +61,7 @@ class Subject {
   readonly fds = new Map<HandleKind, number>();
   map: bigint | null = null;
 
-  constructor(readonly path: string, readonly base: bigint) {}
+  constructor(readonly path: string, readonly base: bigint, readonly head: Buffer) {}
 }
 
 export class DataExerciser implements Exerciser {
@@ -55,14 +72,16 @@ export class DataExerciser implements Exerciser {
   private readonly noise = Buffer.alloc(2 * IO_MAX_BYTES);
   private readonly back = Buffer.alloc(FILE_MAX_BYTES);
 
-  constructor(dir: string, seed: number, bases: readonly bigint[] = BASES) {
+  constructor(dir: string, seed: number, layouts = LAYOUTS) {
     this.rnd = new Random(seed);
     this.journal = new Journal(`data, seed ${seed}`);
     for (let i = 0; i < this.noise.length; i += 4) this.noise.writeUInt32LE(this.rnd.next(), i);
-    this.subjects = bases.map((base, i) => new Subject(`${dir}/f${i}`, base));
+    // An odd period makes all blocks of a head differ.
+    this.subjects = layouts.map(({ base, headBytes = 0 }, i) =>
+      new Subject(`${dir}/f${i}`, base, Buffer.alloc(headBytes, this.noise.subarray(1))));
     for (const s of this.subjects) {
       c.ok(c.creat(s.path), 'creat');
-      c.ok(c.truncate(s.path, s.base), 'truncate');
+      this.growToBase(s);
     }
   }
 
@@ -89,6 +108,7 @@ export class DataExerciser implements Exerciser {
     for (const s of this.subjects) {
       this.note('all', s, '');
       this.checkSize(s);
+      this.checkHead(s);
       this.readRange(s, this.fd(s, 'cached'), 0, s.size);
       this.readRange(s, this.fd(s, 'rw'), 0, s.size);
     }
@@ -172,8 +192,13 @@ export class DataExerciser implements Exerciser {
   private trunc(s: Subject): void {
     this.note('trunc', s, '');
     this.expect(c.touch(s.path, c.O.WRONLY | c.O.TRUNC), 0);
-    this.expect(c.truncate(s.path, s.base), 0);
+    this.growToBase(s);
     this.resize(s, 0);
+  }
+
+  private growToBase(s: Subject): void {
+    if (s.head.length > 0) this.expect(c.pwrite(this.fd(s, 'rw'), s.head, 0), s.head.length);
+    this.expect(c.truncate(s.path, s.base), 0);
   }
 
   private map(s: Subject): void {
@@ -355,6 +380,12 @@ export class DataExerciser implements Exerciser {
     let bad = 0;
     for (let j = i; j < got.length; j++) if (got[j] !== want[j]) bad += 1;
     throw this.journal.differs(`byte ${at + i} is ${got[i]}, should be ${want[i]}; ${bad} differ`);
+  }
+
+  private checkHead(s: Subject): void {
+    const found = Buffer.alloc(s.head.length);
+    this.expect(c.pread(this.fd(s, 'cached'), found, found.length, 0), found.length);
+    if (!found.equals(s.head)) throw this.journal.differs('the data before the window has changed');
   }
 
   /** Not every time: it costs as much as the operation. */

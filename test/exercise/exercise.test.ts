@@ -36,7 +36,7 @@ for (const kind of ['data', 'names', 'race'] as const) {
 void t.test('the exercisers detect mismatches', { skip }, (tt) => {
   const { dir, remove } = tempDir('exercise');
   tt.teardown(remove);
-  const data = new DataExerciser(dir, 1, [0n]);
+  const data = new DataExerciser(dir, 1, [{ base: 0n }]);
   tt.throws(() => {
     for (let i = 0; i < 2000; i++) {
       data.step();

@@ -3,10 +3,10 @@
  * closes everything, and `resume` reopens and compares. The reply is the operation counts, or a
  * mismatch, which is final.
  *
- *   node worker.js data|names|race DIRECTORY SEED
+ *   node worker.js data|archived|names|race DIRECTORY SEED
  */
 import { inspect } from 'node:util';
-import { DataExerciser } from './data.js';
+import { ARCHIVED_LAYOUTS, DataExerciser } from './data.js';
 import type { Exerciser } from './exerciser.js';
 import { Difference } from './exerciser.js';
 import { NamesExerciser } from './names.js';
@@ -24,6 +24,7 @@ let exerciser: Exerciser | null = null;
 function make(): Exerciser {
   if (kind === 'names') return new NamesExerciser(dir, Number(seed));
   if (kind === 'race') return new RaceExerciser(dir, Number(seed));
+  if (kind === 'archived') return new DataExerciser(dir, Number(seed), ARCHIVED_LAYOUTS);
   return new DataExerciser(dir, Number(seed));
 }
 
