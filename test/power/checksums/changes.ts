@@ -67,6 +67,7 @@ export const SCRIPTS = {
     inOrder(append, archive, fsync, (f) => f.write(SIZE + 10, 100)),
   'release, overwrite': inOrder((f) => f.release(0), overwrite),
 
+  'truncate inside a block': inOrder(shrinkInside),
   'truncate inside a block, append': inOrder(shrinkInside, append),
   'truncate inside a block, extend': inOrder(shrinkInside, extend),
   'truncate to a block boundary, extend, writes':

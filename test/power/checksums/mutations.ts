@@ -57,7 +57,7 @@ export const BARRIER_MUTATIONS: readonly BarrierMutation[] = [
     apply: () => withBarrier(ZeroRanges, 'zeroEdge', { beforeWrite: nothing }),
   },
   {
-    name: 'no wait before a truncate zeroes', script: 'truncate inside a block, append',
+    name: 'no wait before a truncate zeroes', script: 'truncate inside a block',
     apply: () => withBarrier(Space, 'setSize', { covers: () => false }),
   },
   {
