@@ -43,6 +43,8 @@ interface FileRecords {
   /** Where the search for them continues. */
   next: NamePos | null;
   searchedNr: number;
+  /** Of the latest record; null until it is needed. */
+  latestDataSeq: number | null;
   /** The state of the inode for which `record` was chosen. */
   version: number;
   metaSeq: number;
@@ -55,9 +57,19 @@ export class CurrentRecords {
 
   constructor(private readonly xattrs: Xattrs) {}
 
-  /** Whether the version has a record, or has had one since the last new xattr. @throws Wait */
+  /**
+   * Whether a record describes the contents, or has done so since the last new xattr. After an
+   * fallocate, agents take that of an earlier version with the same data seq. @throws Wait
+   */
   mayExist(op: Op, lock: LockPtr, inode: InodeRec): boolean {
-    return inode.nextXattrId > 0 && hasVersion(this.search(op, lock, inode), inode);
+    if (inode.nextXattrId === 0) return false;
+
+    const file = this.search(op, lock, inode);
+    if (hasVersion(file, inode)) return true;
+
+    // A data seq of the open transaction cannot be raised.
+    file.latestDataSeq ??= this.dataSeqOf(lock, inode.ino, file.ids[0]);
+    return file.latestDataSeq === inode.dataSeq && inode.dataSeq !== op.transSeq();
   }
 
   /** @throws Wait */
@@ -84,8 +96,8 @@ export class CurrentRecords {
   private search(op: Op, lock: LockPtr, { ino, nextXattrId }: InodeRec): FileRecords {
     let file = this.files.get(ino);
     if (file?.nextXattrId !== nextXattrId) {
-      file = { nextXattrId, ids: [], next: { hash: 0, id: 0 }, searchedNr: 0, version: -1,
-        metaSeq: -1, dataVersion: 0, record: null };
+      file = { nextXattrId, ids: [], next: { hash: 0, id: 0 }, searchedNr: 0, latestDataSeq: null,
+        version: -1, metaSeq: -1, dataVersion: 0, record: null };
       this.files.set(ino, file);
     }
 
@@ -104,6 +116,15 @@ export class CurrentRecords {
       endStep(op);
     }
     return file;
+  }
+
+  /** @returns NaN without a valid record @throws Wait */
+  private dataSeqOf(lock: LockPtr, ino: number, id: RecordId | undefined): number {
+    if (id === undefined) return NaN;
+
+    const found = this.xattrs.find(lock, ino, Buffer.from(recordName(id)));
+    const record = found && unlessMalformed(() => decodeRecord(id, found.value));
+    return Number(record?.dataSeq ?? NaN);
   }
 
   /** @throws Wait */

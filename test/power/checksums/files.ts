@@ -7,7 +7,8 @@
  */
 import { hash } from 'node:crypto';
 import type { FileRecord } from '../../../host/archiver/state/record.js';
-import { decodeRecord, encodeRecord, recordName } from '../../../host/archiver/state/record.js';
+import { decodeRecord, encodeRecord, recordFor, recordName }
+  from '../../../host/archiver/state/record.js';
 import { ROOT_INO } from '../../../host/core/constants.js';
 import { SET_SIZE } from '../../../host/fs/vfs.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
@@ -139,9 +140,15 @@ export class SimFile {
     await unless(['ESTALE', 'EINVAL'], this.calls.stage(this.ino, block, bytes, record.version));
   }
 
-  /** The record of the present version. */
-  async record(): Promise<FileRecord | null> {
-    const id = { version: (await this.calls.stat(this.ino)).dataVersion, generation: 0 };
+  /** The file's first record, if the archive manager would still take it for the contents. */
+  async firstRecordInUse(): Promise<FileRecord | null> {
+    const first = await this.record(1n);
+    return first && recordFor([first], await this.calls.stat(this.ino));
+  }
+
+  /** By default, the record of the present version. */
+  async record(version?: bigint): Promise<FileRecord | null> {
+    const id = { version: version ?? (await this.calls.stat(this.ino)).dataVersion, generation: 0 };
     const value = await unless(['ENODATA'], this.m.kernel.getxattr(this.ino, recordName(id)));
     return value && decodeRecord(id, value);
   }

@@ -120,11 +120,11 @@ export class Trial {
 
   private async verify(file: SimFile, at: string): Promise<void> {
     const bytes = await file.read();
-    const record = await file.record();
+    const record = await file.record() ?? await file.firstRecordInUse();
     if (record === null) return;
 
     this.comparedNr += 1;
-    if (hash('sha256', bytes) !== record.segments[0]?.sha256) {
+    if (hash('sha256', bytes.subarray(0, record.size)) !== record.segments[0]?.sha256) {
       throw new Violation(`${at} differs from the record of its version, ${record.version}`);
     }
   }
