@@ -6,7 +6,7 @@
  *
  * Invariants
  *   - a new xattr raises `nextXattrId`, so the cached ids include all records that the file has
- *   - a record or a conflict mark that cannot be decoded gives no checksums, and never an error
+ *   - a corrupt xattr, record or conflict mark gives no checksums, and never an error
  */
 import type { LockPtr } from '../core/items.js';
 import type { U64 } from '../core/u64.js';
@@ -16,6 +16,7 @@ import type { RecordId, Segment } from '../observe/archive/record.js';
 import {
   CONFLICT, compareRecordIds, decodeConflict, decodeRecord, recordIds, recordName, recordToCheck,
 } from '../observe/archive/record.js';
+import { ScoutfsError } from '../observe/errors.js';
 import { WeightedCache } from '../util/weighted_cache.js';
 import type { InodeRec } from './inode_item.js';
 import type { NamePos, Xattrs } from './xattr.js';
@@ -25,6 +26,7 @@ import { STEP_XATTRS } from './xattr.js';
 const XATTRS_MAX = 4096;
 /** A file weighs as much as it has segments, and at least 1. */
 const CACHE_WEIGHT_MAX = 1 << 16;
+const CORRUPTION_CODES = ['XATTR_ITEM', 'ARCHIVE_MALFORMED'];
 const CONFLICT_NAME = Buffer.from(CONFLICT);
 
 export interface CurrentRecord {
@@ -62,8 +64,15 @@ export class CurrentRecords {
    * fallocate, agents take that of an earlier version with the same data seq. @throws Wait
    */
   mayExist(op: Op, lock: LockPtr, inode: InodeRec): boolean {
-    if (inode.nextXattrId === 0) return false;
+    return inode.nextXattrId > 0 && unlessCorrupt(() => this.describes(op, lock, inode)) === true;
+  }
 
+  /** @throws Wait */
+  of(op: Op, lock: LockPtr, inode: InodeRec): CurrentRecord | null {
+    return inode.nextXattrId === 0 ? null : unlessCorrupt(() => this.find(op, lock, inode));
+  }
+
+  private describes(op: Op, lock: LockPtr, inode: InodeRec): boolean {
     const file = this.search(op, lock, inode);
     if (hasVersion(file, inode)) return true;
 
@@ -72,10 +81,7 @@ export class CurrentRecords {
     return file.latestDataSeq === inode.dataSeq && inode.dataSeq !== op.transSeq();
   }
 
-  /** @throws Wait */
-  of(op: Op, lock: LockPtr, inode: InodeRec): CurrentRecord | null {
-    if (inode.nextXattrId === 0) return null;
-
+  private find(op: Op, lock: LockPtr, inode: InodeRec): CurrentRecord | null {
     const file = this.search(op, lock, inode);
     const { version, metaSeq, dataVersion } = inode;
     if (file.version === version && file.metaSeq === metaSeq && file.dataVersion === dataVersion) {
@@ -123,7 +129,7 @@ export class CurrentRecords {
     if (id === undefined) return NaN;
 
     const found = this.xattrs.find(lock, ino, Buffer.from(recordName(id)));
-    const record = found && unlessMalformed(() => decodeRecord(id, found.value));
+    const record = found && unlessCorrupt(() => decodeRecord(id, found.value));
     return Number(record?.dataSeq ?? NaN);
   }
 
@@ -140,12 +146,12 @@ export class CurrentRecords {
     const existing = [...values.keys()];
     const conflict = this.xattrs.find(lock, ino, CONFLICT_NAME);
     const kept = conflict === null ? []
-      : unlessMalformed(() => decodeConflict(conflict.value).kept);
+      : unlessCorrupt(() => decodeConflict(conflict.value).kept);
     const id = recordToCheck(existing, version, kept ?? []);
     const value = id && values.get(id);
     if (id === undefined || value === undefined) return null;
 
-    const record = kept && unlessMalformed(() => decodeRecord(id, value));
+    const record = kept && unlessCorrupt(() => decodeRecord(id, value));
     return {
       name: recordName(id),
       segments: record === null || record.inconsistentMs !== undefined ? null : record.segments,
@@ -158,10 +164,11 @@ function hasVersion({ ids }: FileRecords, { dataVersion }: InodeRec): boolean {
   return ids.length > 0 && ids.some(({ version }) => version === BigInt(dataVersion));
 }
 
-function unlessMalformed<T>(decode: () => T): T | null {
+function unlessCorrupt<T>(read: () => T): T | null {
   try {
-    return decode();
-  } catch {
-    return null;
+    return read();
+  } catch (e) {
+    if (e instanceof ScoutfsError && CORRUPTION_CODES.includes(e.code)) return null;
+    throw e;
   }
 }

@@ -45,6 +45,8 @@ const WHOLE_SEGMENT_BYTES_MAX = 8 << 20;
 const CHANGED_FILE_BYTES_MAX = 256 << 20;
 const GOOD_MS = 24 * 3600_000;
 const MISMATCH_MS = 60_000;
+/** An older error is from a read that nobody has waited for. */
+const DEVICE_ERROR_MS = 1000;
 const MISMATCHES_FOR_EIO = 2;
 /** A file weighs 1, and so do this many separate ranges of good blocks. */
 const INTERVALS_PER_WEIGHT = 32;
@@ -159,7 +161,7 @@ export class DataChecks {
     }
   }
 
-  /** `forget` for staged blocks. @param isVerified an agent has compared them with their record */
+  /** `forget` for staged blocks. @param isVerified the archive manager has checked them */
   noteStaged(inode: InodeRec, range: BlockRange, isVerified: boolean): void {
     this.forget(inode.ino, range);
     if (!isVerified) return;
@@ -180,6 +182,8 @@ export class DataChecks {
 
     let file = this.fileOf(inode);
     if (file.record !== record && !keepsVerdicts(file.record, record)) file = this.reset(inode);
+    // Another mount may have put the kept copy back, which makes a new generation.
+    if (file.record?.name !== record.name) file.mismatches = null;
     file.record = record;
     return { op, lock, inode, file, record, isRead };
   }
@@ -264,6 +268,7 @@ export class DataChecks {
       throw new ScoutfsError(DATA_MISMATCH, 'EIO');
     }
 
+    this.throwDeviceError(file, unit);
     const read = readAt(file, unit.first) ?? this.start(access, unit, false);
     if (!access.isRead && mismatch === undefined) {
       this.startAhead(access, unit);
@@ -271,6 +276,15 @@ export class DataChecks {
       op.unlockAll();
     }
     throw new Wait(read.done);
+  }
+
+  /** It is thrown by the operation itself, which may be able to do without the data. */
+  private throwDeviceError(file: CheckedFile, unit: Unit): void {
+    const failed = file.reads.find((read) => read.error !== null && read.unit.first === unit.first);
+    if (failed?.error == null) return;
+
+    file.reads = file.reads.filter((read) => read !== failed);
+    if (this.d.clock.monotonicMs() - failed.usedMs < DEVICE_ERROR_MS) throw failed.error;
   }
 
   private mismatchOf({ mismatches }: CheckedFile, unit: Unit): Mismatch | undefined {
@@ -301,7 +315,8 @@ export class DataChecks {
       }
       return isRead;
     });
-    file.reads = [...file.reads.filter(({ state }) => state !== 'dropped'), read];
+    const isNeeded = ({ state, error }: UnitRead): boolean => state !== 'dropped' || error !== null;
+    file.reads = [...file.reads.filter(isNeeded), read];
     return read;
   }
 

@@ -19,7 +19,8 @@ const FILES_MAX = 1000;
 const BURST_SEC = 60;
 const ADVICE = "Run 'scoutfs archive verify --online PATH', and then 'scoutfs archive resolve "
   + "--keep copy PATH' to get the archived data back, or use '--keep disk' if the data on the "
-  + 'device is right, as after a crash of an earlier release or a rollback';
+  + 'device is right, as after a crash of an earlier release or a rollback. A mount with '
+  + 'verify_data=0 reads it as it is';
 
 export interface DataMismatchesDeps {
   items: Items;

@@ -23,7 +23,7 @@ import { nameEquals } from './vfs.js';
 
 const STATE_NAME = Buffer.from(STATE_DIR);
 
-/** The open flags for `isStagingHandle`: without the stager's mark, unless the caller may stage. */
+/** The open flags for `isStagingFile`: without the stager's mark, unless the caller may stage. */
 export function stagingFlags(callers: Callers, caller: Caller, openFlags: number): number {
   if (callers.mayUseMappedRoot === undefined || (openFlags & O_NOATIME) === 0) return openFlags;
 

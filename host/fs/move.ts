@@ -17,6 +17,7 @@ import { SEF_OFFLINE } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
+import { VERIFIED } from '../observe/archive/record.js';
 import { C } from '../observe/counters.js';
 import { errnoError } from '../observe/errors.js';
 import type { Stop } from './block_map.js';
@@ -30,6 +31,7 @@ import type { Space } from './space.js';
 
 /** A transaction takes no further source extent once it has this many parts. */
 const BATCH_EXTENTS = 16;
+const VERIFIED_NAME = Buffer.from(VERIFIED);
 
 export interface Move {
   from: number;
@@ -40,8 +42,6 @@ export interface Move {
   end: BytePos;
   /** Offline blocks of the target are replaced, and its version stays. */
   stage: boolean;
-  /** An agent stages, and has compared the blocks with the target's record. */
-  isVerified: boolean;
   /**
    * Validates both files in each transaction, because they may have changed since the call began.
    * @throws the reason why the move is not allowed
@@ -121,7 +121,7 @@ export class Moves {
   }
 
   private step(op: Op, m: Move, at: number): Pick<Plan, 'next' | 'failed'> & { stop: Stop | null } {
-    const { map, cx: { hold, clock }, waiters, counters, barrier, checks } = this.d;
+    const { map, cx: { hold, clock }, waiters, counters, barrier, checks, xattrs } = this.d;
     const pair = this.read(op, m.from, m.to);
     m.check(pair);
 
@@ -134,6 +134,8 @@ export class Moves {
 
     map.prefetchRange(pair.fromLock, m.from, at, lastOf(m), BATCH_EXTENTS);
     const { parts, next, failed } = this.plan(pair, m, at);
+    const isVerified = m.stage && from.nlink === 0 &&
+      xattrs.find(pair.fromLock, m.from, VERIFIED_NAME) !== null;
     barrier.beforeChange(op, pair.fromLock, from);
     if (!m.stage) barrier.beforeChange(op, pair.toLock, to);
     hold.begin(op);
@@ -159,7 +161,7 @@ export class Moves {
       if (stop !== null) break;
 
       const placed = { first: placeOf(m, part.start), last: placeOf(m, extEnd(part)) - 1 };
-      if (m.stage) checks?.noteStaged(to, placed, m.isVerified);
+      if (m.stage) checks?.noteStaged(to, placed, isVerified);
       moved = extEnd(part);
     }
     if (moved > at) to.size = maxPos(to.size, targetOf(m, minPos(posOfBlock(moved), m.end)));

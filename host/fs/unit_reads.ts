@@ -13,6 +13,7 @@ import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
 import type { Pipeline } from '../env/pipeline.js';
+import { asScoutfsError } from '../observe/errors.js';
 import type { BlockRange } from './exclusive.js';
 import { BLOCK_BYTES } from './ext.js';
 import { zeroGaps } from './read_map.js';
@@ -44,7 +45,8 @@ export interface UnitRead {
   servedBlocks: number;
   usedMs: number;
   chunks: Uint8Array[];
-  /** Rejects with the error of the device. */
+  error: Error | null;
+  /** Never rejects. */
   done: Promise<void>;
 }
 
@@ -73,11 +75,9 @@ export class UnitReads {
   start(ino: number, unit: Unit, pieces: readonly Piece[], isAhead: boolean, onHashed: OnHashed):
   UnitRead {
     const read: UnitRead = { ino, unit, isAhead, state: 'loading', hasLostLock: false,
-      servedBlocks: 0, usedMs: 0, chunks: [], done: undefined as never };
+      servedBlocks: 0, usedMs: 0, chunks: [], error: null, done: undefined as never };
     this.reads.add(read);
     read.done = this.run(read, pieces, onHashed);
-    // Nobody waits for readahead that is not needed.
-    read.done.catch(() => undefined);
     return read;
   }
 
@@ -122,16 +122,18 @@ export class UnitReads {
       await this.load(read, pieces);
       const matches = await this.digest(read) === read.unit.sha256;
       isKept = read.state === 'loading' && onHashed(read, matches) && matches;
-    } finally {
-      if (isKept) {
-        read.state = 'kept';
-        read.usedMs = this.clock.monotonicMs();
-      } else {
-        this.drop(read);
-        this.release(read);
-      }
-      this.startQueued();
+    } catch (e) {
+      read.error = asScoutfsError(e);
     }
+
+    read.usedMs = this.clock.monotonicMs();
+    if (isKept) {
+      read.state = 'kept';
+    } else {
+      this.drop(read);
+      this.release(read);
+    }
+    this.startQueued();
   }
 
   private async load({ unit, chunks }: UnitRead, pieces: readonly Piece[]): Promise<void> {

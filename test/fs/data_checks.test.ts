@@ -5,16 +5,19 @@
 import { hash, randomBytes } from 'node:crypto';
 import t from 'tap';
 import { encodeRecord } from '../../host/archiver/state/record.js';
+import { FS_ZONE, XATTR_TYPE } from '../../host/core/constants.js';
 import { OPEN_OFFLINE, O_NOATIME } from '../../host/env/arch.js';
 import type { ReadIn } from '../../host/fs/vfs.js';
 import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, SET_SIZE } from '../../host/fs/vfs.js';
+import { Wait } from '../../host/mount/op.js';
 import { checkOf, piecesName } from '../../host/observe/archive/pieces.js';
 import type { FileRecord, Segment } from '../../host/observe/archive/record.js';
-import { CONFLICT, recordName } from '../../host/observe/archive/record.js';
+import { CONFLICT, VERIFIED, recordName } from '../../host/observe/archive/record.js';
 import { ledgerPath } from '../../host/observe/archive/state_dir.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import { Archive, BLOCK } from '../lib/archive.js';
 import { File, errno } from '../lib/fakefile.js';
+import { keyString } from '../lib/fakeitems.js';
 import { FakeMount, nameOf, newEntry } from '../lib/fakemount.js';
 
 const MIB = 1 << 20;
@@ -210,6 +213,19 @@ t.test('a device error fails the read, and frees the buffers', async (t) => {
   const read = a.m.device.read.bind(a.m.device);
   a.m.device.read = (_, buf) => read(-1, buf);
   for (let nr = 0; nr < 10; nr++) t.equal(await a.read(0), 'EIO');
+
+  // A lookup reads the last byte to raise the kernel's size, and continues after a thrown error.
+  const outcome = await a.m.run((op) => {
+    try {
+      return a.m.fs.read(op, a.m.caller, a.file.ino,
+        { fh: AGENT, offset: 0, size: 1, direct: true, stored: true, forWrite: false });
+    } catch (e) {
+      if (e instanceof Wait) throw e;
+      return 'continues';
+    }
+  });
+  t.equal(outcome, 'continues');
+
   a.m.device.read = read;
   t.strictSame([await a.read(0), a.m.fs.mismatches.save()], ['right', []]);
 });
@@ -260,24 +276,34 @@ t.test('a conflict ends earlier verdicts, and its resolution ends the errors', a
   t.strictSame(await a.readAll(), ['right']);
 });
 
-t.test('staged data is checked, unless an agent has just checked it', async (t) => {
+t.test('staged data is checked, unless the archive manager has just checked it', async (t) => {
   const size = 4 * BLOCK;
-  const restage = async (a: Archived, bytes: Buffer, flags = 0, uid = 0): Promise<void> => {
+  let tempsNr = 0;
+  const restage = async (a: Archived, bytes: Buffer, how = 'STAGE'): Promise<void> => {
     await a.archive.release(0, 4);
-    t.equal(await a.archive.stage(0, bytes, {}, { flags: flags | O_RDWR, uid }), bytes.length);
+    if (how === 'STAGE') {
+      t.equal(await a.archive.stage(0, bytes, {}, { flags: AGENT | O_RDWR }), bytes.length);
+    } else {
+      const name = `temp${++tempsNr}`;
+      const temp = await File.make({}, a.m, name);
+      await temp.write(0, bytes);
+      if (how === 'verified move') await a.setXattr(VERIFIED, Buffer.alloc(0), temp.ino);
+      await a.m.run((op) => { a.m.fs.unlink(op, a.m.caller, 1, nameOf(name)); });
+      t.equal(await a.archive.move(temp, { len: BigInt(bytes.length), flags: 1n }), 0);
+    }
     await a.dropCaches();
     a.readBytes = 0;
   };
 
   const a = await Archived.make(size);
-  await restage(a, a.bytes, AGENT);
+  await restage(a, a.bytes, 'verified move');
   t.strictSame([await a.read(0), a.readBytes], ['right', BLOCK]);
-  await restage(a, randomBytes(size));
-  t.equal(await a.read(0), 'EIO', 'by another program');
-  await restage(a, randomBytes(size), AGENT, 1000);
-  t.equal(await a.read(0), 'EIO', 'by a user');
-  await restage(a, a.bytes);
-  t.equal(await a.read(0), 'right', 'the verdict is gone with the blocks');
+  for (const how of ['STAGE', 'move']) {
+    await restage(a, randomBytes(size), how);
+    t.equal(await a.read(0), 'EIO', how);
+    await restage(a, a.bytes, how);
+    t.equal(await a.read(0), 'right', 'the verdict is gone with the blocks');
+  }
   await restage(a, a.part(0, BLOCK));
   t.equal(await a.read(0), 'right', 'the rest of the unit is not awaited');
 
@@ -285,11 +311,32 @@ t.test('staged data is checked, unless an agent has just checked it', async (t) 
     const b = await Archived.unrecorded(size);
     await b.setXattr(CONFLICT, encodeJson({ since: 0, kept: [await b.record()] }));
     if (isReadFirst) await b.read(0);
-    await restage(b, randomBytes(BLOCK), AGENT);
+    await restage(b, randomBytes(BLOCK), 'verified move');
     t.equal(await b.read(0), 'EIO', 'a part of the side that is in doubt');
-    await restage(b, randomBytes(size), AGENT);
+    await restage(b, randomBytes(size), 'verified move');
     t.equal(await b.read(0), 'EIO', 'all of it');
   }
+});
+
+t.test('a repair through another mount ends the errors', async (t) => {
+  const a = await Archived.make(100_000);
+  const repair = a.corrupt(0);
+  t.equal(await a.read(0), 'EIO');
+  repair();
+  await a.record({ generation: 2 });
+  t.equal(await a.read(0), 'right');
+});
+
+t.test('a request that a drain has admitted waits for no ledger and no other unit', async (t) => {
+  const a = await Archived.make(2 * PIECE + 100);
+  a.corrupt(PIECE);
+  const admitted = (offset: number): Promise<string> => errno(a.m.run((op) =>
+    a.m.fs.read(Object.assign(op, { duringDrain: true }), a.m.caller, a.file.ino,
+      { fh: 0, offset, size: BLOCK, direct: false, forWrite: true })));
+
+  t.strictSame([await admitted(0), a.readBytes], ['ok', BLOCK]);
+  await a.read(0);
+  t.strictSame([await admitted(0), await admitted(PIECE)], ['ok', 'EIO']);
 });
 
 t.test('without usable checksums, data is served', async (t) => {
@@ -301,6 +348,10 @@ t.test('without usable checksums, data is served', async (t) => {
     'a malformed conflict': async (a) => {
       await a.record({ segments: other(a) });
       await a.setXattr(CONFLICT, Buffer.from('{'));
+    },
+    'a corrupt xattr': async (a) => {
+      await a.record();
+      a.m.plant(keyString(FS_ZONE, a.file.ino, XATTR_TYPE, 1, 99, 1), new Uint8Array(8));
     },
     'a removed record': async (a) => {
       const name = await a.record({ segments: other(a) });

@@ -3,6 +3,7 @@
  * archived bytes or an error, the other units stay readable, and `resolve` ends the errors at once.
  */
 import * as fs from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
 import { flipBit } from '../../lib/image_faults.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
@@ -98,10 +99,25 @@ t.test('corrupt units of dense and sparse files', OPTIONS, async (t) => {
   expect('after --keep copy', restored, 'right');
 });
 
-t.test('verify_data=0 serves the bytes on the device', OPTIONS, async (t) => {
+t.test('staging, and verify_data=0', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near']);
+  const large = rig.file('large');
   fs.writeFileSync(rig.file('small'), 'the contents');
+  fs.writeFileSync(large, Buffer.alloc(2 * MIB, 'x'));
   rig.mustArchive('run', '--once');
+
+  rig.mustArchive('release', large);
+  rig.mustArchive('stage', large);
+  t.ok(fs.readFileSync(large).equals(Buffer.alloc(2 * MIB, 'x')));
+  t.has(JSON.parse(fs.readFileSync(join(rig.control, 'debug/metrics'), 'utf8')),
+    { scoutfs_data_checked_bytes_total: 0 }, 'what the manager has staged is not hashed again');
+
+  rig.mustArchive('release', large);
+  fs.writeFileSync(rig.path('wrong'), Buffer.alloc(2 * MIB, 'y'));
+  rig.must('stage', '-V', rig.must('stat', '-s', 'data_version', large).trim(), rig.path('wrong'),
+    large);
+  t.throws(() => fs.readFileSync(large), { code: 'EIO' }, 'what another program has staged is');
+
   rig.must('umount', rig.mnt);
   flipBit(rig.data, 'the contents');
   rig.mount('verify_data=0');
