@@ -9,6 +9,8 @@
  *     blocked writer.
  *   - where the mount has the calls by inode number, listings and xattr changes use them, and so
  *     wait for no lock that a user holds
+ *   - there, data is read with O_DIRECT: a cached page can be dirty or hide corruption, and the
+ *     mount refuses every other read of data that differs from its record
  */
 import type { BigIntStats } from 'node:fs';
 import type { ByNumber } from '../../api/by_number.js';
@@ -185,18 +187,12 @@ export class MountedInode implements Inode {
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
-    const pieces = await this.mayBlock((file) => listed(file.read(offset, length), (p) => p));
-    return pieces.length === 1 ? pieces[0] as Uint8Array : Buffer.concat(pieces);
+    const buffer = new Uint8Array(length);
+    return buffer.subarray(0, await this.fill(buffer, offset));
   }
 
   async readInto(buffer: Uint8Array, offset: number): Promise<number> {
-    const read = (): Promise<number> => this.mayBlock(async (file) => {
-      // Only our own mounts are known to support O_DIRECT, and with any alignment.
-      if (this.byNumber && !this.isClosed) this.direct ??= reopenDirect(file.fd);
-      const direct = await this.direct;
-      return readFully((direct ?? file).fd, buffer, offset)
-        .catch((e: unknown) => { throw failure(`read failed on '${file.name}'`, e); });
-    });
+    const read = (): Promise<number> => this.fill(buffer, offset);
     const { blocking } = this;
     if (!blocking?.aheadSlots) return (this.reads ??= new Gate(1)).run(read);
     blocking.aheadSlots--;
@@ -275,6 +271,19 @@ export class MountedInode implements Inode {
     this.isClosed = true;
     await Promise.allSettled([...this.files.values(), ...this.direct ? [this.direct] : []]
       .map(async (file) => (await file)?.close()));
+  }
+
+  private fill(buffer: Uint8Array, offset: number): Promise<number> {
+    return this.mayBlock(async (file) => {
+      // Only our own mounts are known to support O_DIRECT, and with any alignment.
+      const isDirect = this.byNumber !== null && !this.isClosed && !this.isLeased;
+      const source = isDirect ? await (this.direct ??= reopenDirect(file.fd)) : file;
+      if (source === null) {
+        throw errnoError('EIO', `cannot open '${file.name}' with O_DIRECT; check 'ulimit -n'`);
+      }
+      return readFully(source.fd, buffer, offset)
+        .catch((e: unknown) => { throw failure(`read failed on '${file.name}'`, e); });
+    });
   }
 
   private async upgrade(mode: OpenMode): Promise<ArchiveFile> {

@@ -1,4 +1,4 @@
-/** The manager's O_DIRECT reads of large files: cached and dirty pages, EOF and offline data. */
+/** The manager's O_DIRECT reads: cached and dirty pages, EOF and offline data. */
 import * as fs from 'node:fs';
 import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
@@ -27,6 +27,15 @@ t.test('direct reads', OPTIONS, async (t) => {
   await using other = await open('mapped');
   if (file === null || other === null) throw new Error('a file is missing');
   t.equal(await file.readInto(Buffer.alloc(9000).subarray(1), TEXT.length - 5001), 5001, 'EOF');
+
+  // Above the size of a batch call's data, and below that of read-ahead.
+  const small = `start-of-the-small-file\n${numbers(30_000)}`;
+  fs.writeFileSync(rig.file('small'), small);
+  rig.sh('sync small; python3 -c "import mmap, os; mmap.mmap(os.open(\'small\', os.O_RDWR), 0)[:]"');
+  flipBit(rig.data, 'start-of-the-small-file');
+  await using cached = await open('small');
+  t.ok(Buffer.from(await cached?.read(0, small.length) ?? small).toString() !== small,
+    'a small read comes from the device too');
 
   const out = rig.sh(`python3 - ${process.execPath} ${programPath('scoutfs')} 2>&1 <<'END'
 import mmap, os, subprocess, sys
