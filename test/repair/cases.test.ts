@@ -83,6 +83,18 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
     t.strictSame(await repaired(damaged(online), { isAllArchived: true }), ['offline /big file']);
   });
 
+  await t.test('no archive record stays for a version that later writes would reach', async (t) => {
+    const names = [0, 7].map((version) => `scoutfs.hide.arc.${version}`);
+    const pair = damaged((v) => {
+      for (const [i, name] of names.entries()) {
+        v.addItems(...xattrItems(samples.file, 90 + i, name, Buffer.from('{}')));
+      }
+    });
+    t.strictSame(await repaired(pair), []);
+    const { xattrs } = (await contentsOf(pair.meta)).files.get(samples.file) ?? {};
+    t.strictSame(names.filter((name) => xattrs?.has(name)), names.slice(0, 1));
+  });
+
   await t.test('malformed items lose only what users could see of them', async (t) => {
     const corrupt = (...whats: string[]): Pair => damaged((v) => {
       for (const what of whats) FS_CASES.find((c) => c.what === what)?.corrupt(v, samples);

@@ -142,7 +142,7 @@ export class Settler {
     if (isUnlinked) this.homeless.set(ino, dt);
     if (dt === DT_DIR) this.dirs.add(ino);
     this.relink(node, dt);
-    const { xattrs, nextXattrId } = settleXattrs(plan, node, inode.nextXattrId);
+    const { xattrs, nextXattrId } = settleXattrs(plan, node, inode);
     if (dt === DT_REG) this.noteArchivePart(ino, inode, xattrs);
     this.update(node, {
       ...inode, ...fields, nextXattrId,

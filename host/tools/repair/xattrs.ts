@@ -1,10 +1,14 @@
 /**
  * Makes the xattrs of an inode valid. Padding and ids are corrected, because users see neither. An
  * xattr that is incomplete, that no mount would accept, or that has a newer namesake is dropped.
+ * So is an archive record of a data version that the inode has lost: later writes would reach that
+ * version with other data.
  */
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
+import type { Inode } from '../../core/format.js';
 import { xattrParts } from '../../core/xattr_parts.js';
+import { parseRecordName } from '../../observe/archive/record.js';
 import { assert } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import { hasValidNamespace, tagProblem } from '../check/xattr.js';
@@ -61,7 +65,7 @@ export function groupXattrs(items: readonly Stored[], fmtVers: number):
 }
 
 /** @returns the node's xattrs as they are stored now, and the next free id */
-export function settleXattrs(plan: Plan, node: Node, nextXattrId: number):
+export function settleXattrs(plan: Plan, node: Node, { nextXattrId, dataVersion }: Inode):
     { xattrs: Xattrs; nextXattrId: number } {
   const { edits, trees } = plan;
   const { ino, xattrs: items, omitted } = node;
@@ -76,6 +80,11 @@ export function settleXattrs(plan: Plan, node: Node, nextXattrId: number):
     Math.max(nextXattrId, omitted?.nextId ?? 0));
   const [xattrs, ids] = [new Map<string, Stored[]>(), new Set<number>()];
   for (const [name, parts] of valid) {
+    if ((parseRecordName(name)?.version ?? 0) > dataVersion) {
+      for (const part of parts) edits.replace(part, undefined);
+      continue;
+    }
+
     const oldId = thirdOfId(parts[0]?.id ?? '');
     const xattrId = ids.has(oldId) || omitted?.ids.has(oldId) === true ? nextId++ : oldId;
     ids.add(xattrId);
