@@ -8,6 +8,7 @@
  *   - no agent copies anything from here, so it never becomes a version
  *   - nothing here is replaced or removed; the administrator deletes the directory
  *   - after `restrictToRoot`, only root can open a file here, even by an old NFS handle
+ *   - root can then read it, unless it has a conflict or is partly offline
  */
 import { errnoError } from '../../observe/errors.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
@@ -15,8 +16,11 @@ import { clearRetention } from '../restore/attributes.js';
 import { unless } from '../restore/directory.js';
 import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { joinPath, openAt, splitPath } from '../restore/tree.js';
+import { differsFrom } from '../stage/conflict.js';
 import { clip } from '../stage/stage_plan.js';
+import { readRecords, recordFor, removeRecordsBefore } from '../state/record.js';
 import { markUnverified, readFormer } from '../state/unverified.js';
+import type { Context } from '../store/context.js';
 import { QUARANTINED_TEXT, QUARANTINE_DIR, isStatePath } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 
@@ -139,6 +143,14 @@ export async function markQuarantined(file: Inode): Promise<void> {
   await markUnverified(file, (await file.stat()).dataVersion, former);
 }
 
+/** A mount refuses to serve bytes that differ from their record, and these can be a later write. */
+async function removeFalseRecord(ctx: Context, file: Inode): Promise<void> {
+  const stat = await file.stat();
+  const record = recordFor(await readRecords(file), stat);
+  if (record === null || stat.offlineBlocks > 0 || !await differsFrom(ctx, file, record)) return;
+  await removeRecordsBefore(file, { version: record.version, generation: record.generation + 1 });
+}
+
 async function restrictFile(root: TreeDirectory, file: Inode, names: readonly Buffer[]):
 Promise<void> {
   await using entry = await openAt(root, names);
@@ -154,14 +166,19 @@ Promise<void> {
 }
 
 /** Gives root the files that have no other name. A file handle bypasses their directory. */
-export async function restrictToRoot(root: TreeDirectory, volume: Volume,
+export async function restrictToRoot(root: TreeDirectory, ctx: Context,
   onError: (path: Buffer, error: unknown) => void): Promise<void> {
+  const { volume } = ctx;
   for await (const { file, names } of quarantinedFiles(volume)) {
-    const isPrivate = file.posix.uid === 0 && (file.posix.mode & 0o7777) === PRIVATE_MODE;
-    if (isPrivate && !(await file.stat()).retention) continue;
     if ((await userPaths(volume, file.ino)).length > 0) continue;
 
-    await restrictFile(root, file, names).catch((e: unknown) => { onError(joinPath(names), e); });
+    const isPrivate = file.posix.uid === 0 && (file.posix.mode & 0o7777) === PRIVATE_MODE;
+    try {
+      if (!isPrivate || (await file.stat()).retention) await restrictFile(root, file, names);
+      await removeFalseRecord(ctx, file);
+    } catch (e) {
+      onError(joinPath(names), e);
+    }
   }
 }
 

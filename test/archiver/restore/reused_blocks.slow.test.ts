@@ -6,6 +6,7 @@ import t from 'tap';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
 import { restoreAccess } from '../../../host/archiver/recovery/quarantine.js';
+import { recordIds } from '../../../host/archiver/state/record.js';
 import { QUARANTINE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { nightly } from '../../lib/mounted.js';
@@ -82,6 +83,20 @@ void t.test('a file that is moved back and accepted gets its owner, but no privi
   const before = s.containers().length;
   await archive(s, mount);
   t.equal(s.containers().length, before + 1);
+});
+
+void t.test('no record makes a mount refuse the later write in the quarantine', async (t) => {
+  const { s, dump } = await snapshot();
+  const mount = loadDump(dump).mount();
+  await put(s.mount, { copied: 'LATER!' });
+  await archive(s);
+  reuse(mount, 'copied');
+  const { ino } = mount.find('copied');
+  await adoptIn(s, mount, { rollForward: true });
+
+  const saved = mount.find(`${QUARANTINE_DIR}/${ino}`);
+  t.equal(String(contentsOf(saved)), 'PRIVAT');
+  t.strictSame(recordIds([...saved.xattrs.keys()]), []);
 });
 
 void t.test('the owner of a file in the quarantine still gets its earlier versions', async (t) => {
