@@ -10,6 +10,7 @@ import type { QuotaRule } from '../../host/api/quota.js';
 import type { Position } from '../../host/archiver/volume/volume.js';
 import { BLOCK_BYTES, ROOT_INO, isBefore } from '../../host/archiver/volume/volume.js';
 import type { Clock } from '../../host/env/clock.js';
+import type { DataMismatch } from '../../host/observe/data_mismatches.js';
 import type { ErrnoName } from '../../host/observe/errors.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { SimSpace } from './sim_space.js';
@@ -246,6 +247,7 @@ export class SimMount {
   readonly waiters = new Set<SimWaiter>();
   readonly processes = new Set<SimVolume>();
   readonly opens: bigint[] = [];
+  readonly mismatches: DataMismatch[] = [];
   readonly space: SimSpace;
   isUp = true;
 

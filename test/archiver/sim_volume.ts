@@ -12,6 +12,7 @@ import type {
 } from '../../host/archiver/volume/volume.js';
 import { MOUNT_GONE } from '../../host/archiver/stop.js';
 import { BLOCK_BYTES } from '../../host/archiver/volume/volume.js';
+import type { DataMismatch } from '../../host/observe/data_mismatches.js';
 import { ScoutfsError, errnoError } from '../../host/observe/errors.js';
 import { SimBatch } from './sim_batch.js';
 import type { SimMount, SimNode } from './sim_cluster.js';
@@ -344,6 +345,15 @@ export class SimVolume implements Volume {
     await this.step('statfs');
     const { fsid, committedSeq } = this.mount.cluster;
     return { fsid, rid: this.mount.rid, committedSeq };
+  }
+
+  membership(): Promise<string | null> {
+    return Promise.resolve([...this.mount.cluster.mounts].map(({ rid }) => rid).join());
+  }
+
+  /** The model checks no data, so only tests list any. */
+  dataMismatches(): Promise<DataMismatch[]> {
+    return Promise.resolve([...this.mount.mismatches]);
   }
 
   async space(): Promise<Space> {

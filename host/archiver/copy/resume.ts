@@ -7,7 +7,7 @@
  *
  * where HASH identifies the file, its contents and all that the segments' headers must share.
  * The user's file is not changed. A note protects nothing: the sweep abandons its container like
- * any other that never got `done`.
+ * any other that never got `done`. A crash can change the file meanwhile (`recheck.ts`).
  *
  * Invariant: a segment is reused only if its container is not `done`, `dead` or old enough to be
  * abandoned, and a target has just shown the object, to this agent or to the one that helps it.
