@@ -71,6 +71,13 @@ groups:
           summary: '{{ $labels.mountpoint }} on {{ $labels.instance }} has found corrupt metadata'
           description: '`scoutfs doctor` names the blocks and files. Check the metadata device, unmount on all hosts and run `scoutfs repair META-DEVICE DATA-DEVICE`.'
 
+      - alert: ScoutfsDataMismatch
+        expr: increase(scoutfs_data_mismatches_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.mountpoint }} on {{ $labels.instance }} has refused file data that differs from its archived copy'
+          description: '`scoutfs doctor` on that host names the files. Check the data device, and decide there with `scoutfs archive resolve --keep SIDE PATH`.'
+
       - alert: ScoutfsVolumeUnmountable
         expr: max by (fsid) (scoutfs_volume_unmountable) > 0
         labels: { severity: critical }

@@ -10,12 +10,16 @@ import { readArchived } from '../../host/archiver/stage/read_archived.js';
 import { keptRecord, resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
+import { CONFLICT } from '../../host/archiver/state/record.js';
+import { UNVERIFIED } from '../../host/archiver/state/unverified.js';
 import type { Inode } from '../../host/archiver/volume/volume.js';
 import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
-import { runDays, verifyFile } from './scene_steps.js';
+import { archived, patched, runDays, startAgent, verifyFile } from './scene_steps.js';
+import type { SimMount } from './sim_cluster.js';
 import { simRootOf } from './sim_tree.js';
+import type { SimVolume } from './sim_volume.js';
 
 const SCRATCH = 'targets: {near: {folder: /n}}\n'
   + 'rules: [{match: "*.tmp", copies: []}, {copies: [near]}]\n';
@@ -239,4 +243,117 @@ await t.test('--keep copy finds the lost record of the kept copy in the catalogu
   for (const name of [...xattrs.keys()]) if (/hide\.arc\.\d/.test(name)) xattrs.delete(name);
   await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'copy'));
   t.strictSame(await s.read('a'), bytesOf('a'));
+});
+
+/** Another mount overwrites the first block, and dies before its commit. */
+function crashInOverwrite(s: Scene, writer: SimMount, name: string): void {
+  corruptOnDisk(s, name);
+  writer.crash();
+}
+
+for (const size of [5000, 200_000]) {
+  await t.test(`a crash during the copy of ${size} bytes leaves no false record`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    const writer = s.cluster.mount();
+    for (const name of ['a', 'b']) await s.mount.write(name, bytesOf(name, size));
+    const volume = s.mount.volume();
+    volume.onStep = (op) => {
+      const isStored = s.containers().some((key) =>
+        s.near.objects.get(key)?.bytes.includes(bytesOf('a', 4096)));
+      if (writer.isUp && isStored && op.includes('arc.copy.')) crashInOverwrite(s, writer, 'a');
+    };
+    await s.once(volume);
+    t.strictSame([writer.isUp, s.copied('a', 'b')], [false, ['b']]);
+
+    await s.once();
+    t.equal((await verifyFile(s, 'a')).outcome, 'good');
+    t.has(await s.status(), { conflicts: { files: 0 }, failed: { files: 0 } });
+  });
+}
+
+await t.test('a resumed copy leaves no false record', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.mount.write('a', bytesOf('a', 10 * 65_536));
+  s.near.onStep = () => { if (s.containers().length >= 6) s.near.failing = 'down'; };
+  await s.once();
+  t.strictSame(s.copied('a'), []);
+
+  crashInOverwrite(s, s.cluster.mount(), 'a');
+  s.near.onStep = s.near.failing = null;
+  await s.once();
+  await s.once();
+  t.equal((await verifyFile(s, 'a')).outcome, 'good');
+});
+
+await t.test('a copy reads a file once if no mount has come or gone', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.mount.write('a', bytesOf('a', 16_000));
+  const { volume, reads } = countingReads(s, 'a');
+  await s.once(volume);
+  t.strictSame([s.copied('a'), reads.bytes], [['a'], 16_000]);
+});
+
+function countingReads(s: Scene, name: string): { volume: SimVolume; reads: { bytes: number } } {
+  const reads = { bytes: 0 };
+  const volume = patched(s, name, (file) => {
+    const read = file.read.bind(file);
+    file.read = (offset, length) => {
+      reads.bytes += length;
+      return read(offset, length);
+    };
+  });
+  return { volume, reads };
+}
+
+function listMismatch(s: Scene, name: string): void {
+  const { ino, dataVersion } = s.mount.find(name);
+  s.mount.mismatches.push(
+    { ino: Number(ino), record: `scoutfs.hide.arc.${dataVersion}`, offset: 0, atSec: 1 });
+}
+
+for (const end of ['disk', 'copy', 'deletion', 'rewrite'] as const) {
+  await t.test(`status names a mismatch of the mount until its end by ${end}`, async (t) => {
+    const s = await archived(ONE + ON_DEMAND);
+    const { ino } = s.mount.find('a');
+    const named = async (): Promise<string[]> =>
+      (await s.status()).conflicts.examples.map(({ path }) => path.toString());
+    corruptOnDisk(s, 'a');
+    listMismatch(s, 'a');
+    t.strictSame(await named(), ['a'], 'without an agent');
+
+    if (end === 'deletion') {
+      s.mount.unlink('a');
+    } else if (end === 'rewrite') {
+      await s.mount.truncate('a', 0);
+    } else {
+      await s.once();
+      t.ok(s.mount.find('a').xattrs.has(CONFLICT), 'a single run makes it a conflict');
+      t.strictSame(await named(), ['a']);
+      await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, end));
+    }
+    t.strictSame(await named(), []);
+  });
+}
+
+await t.test('an agent verifies each mismatch promptly, and once', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const { volume, reads } = countingReads(s, 'a');
+  startAgent(s, volume);
+  await s.clock.advance(MINUTE_MS);
+  // The device has returned wrong bytes only for a moment.
+  listMismatch(s, 'a');
+  await s.clock.advance(15_000);
+  t.equal(reads.bytes, 5000);
+  await s.clock.advance(MINUTE_MS);
+  t.equal(reads.bytes, 5000);
+});
+
+await t.test('--keep disk ends the conflict of a file that is also unverified', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  corruptOnDisk(s, 'a');
+  const { ino, dataVersion } = s.mount.find('a');
+  s.mount.setXattr('a', UNVERIFIED, `{"version":"${dataVersion}"}`);
+  await verifyFile(s, 'a');
+  await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'disk'));
+  t.equal((await verifyFile(s, 'a')).outcome, 'good');
 });

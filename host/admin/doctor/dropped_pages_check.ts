@@ -5,10 +5,8 @@ import { PAGE_BYTES } from '../../env/arch.js';
 import { timeText } from '../../env/clock.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Check, DamagedFile, Finding } from './finding.js';
-import { problem, warning } from './finding.js';
+import { NAMED_FILES_MAX, problem, warning } from './finding.js';
 
-/** The others get one finding together. */
-const NAMED_FILES_MAX = 20;
 const REASONS: Partial<Record<string, string>> = {
   ENOSPC: 'no space was left', EDQUOT: 'a quota was exceeded', EPERM: 'it is under retention',
 };

@@ -13,6 +13,7 @@ import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
 import { HOLD_CHECK } from './hold_check.js';
 import { HOST_CHECKS } from './host_checks.js';
+import { MISMATCH_CHECK } from './mismatch_check.js';
 import { NESTED_MOUNTS_CHECK } from './nested_mounts_check.js';
 import { OUTDATED_CHECK } from './outdated_check.js';
 import { PERMISSIONS_CHECK } from './readable_files.js';
@@ -24,7 +25,8 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
-  CAPACITY_CHECK, DROPPED_PAGES_CHECK, NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
+  CAPACITY_CHECK, DROPPED_PAGES_CHECK, MISMATCH_CHECK, NESTED_MOUNTS_CHECK, OUTDATED_CHECK,
+  ...SETUP_CHECKS,
 ];
 export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 

@@ -30,6 +30,7 @@ import { isShortDeviceError } from '../../disk/short_device.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
+import { DATA_MISMATCHES_FILE } from '../../observe/data_mismatches.js';
 import { DROPPED_PAGES_FILE } from '../../observe/dropped_pages.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
@@ -44,7 +45,8 @@ import { probeRollback } from './rollback_check.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
 import {
-  probeCluster, probeDamagedFiles, probeKitSec, probeModuleMounts, probeStateDir, query,
+  probeCluster, probeDamagedFiles, probeKitSec, probeMismatches, probeModuleMounts, probeStateDir,
+  query,
 } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
@@ -66,6 +68,7 @@ const MOUNT_FILES = [
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
   'counters/quorum_read_invalid_block', CORRUPTION_FILE, DENTRY_CACHE_FILE, DROPPED_PAGES_FILE,
   'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE, ...FILE_LOCK_FILES,
+  DATA_MISMATCHES_FILE,
 ] as const;
 
 /** What to check. Empty means the host and all its mounts. */
@@ -130,6 +133,7 @@ async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountF
   return { mount, files, stopped, stateDir, kitSec: await probeKitSec(mount, files, stateDir),
     mountsAtRisk: files === null ? [] : await mountsAtRisk(mount, files),
     damagedFiles: await probeDamagedFiles(mount, files, stateDir),
+    mismatches: await probeMismatches(mount, files, stateDir),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 

@@ -8,6 +8,7 @@ import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
+import type { DataMismatch } from '../../observe/data_mismatches.js';
 import type { DroppedFile } from '../../observe/dropped_pages.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import type { Job, RunRecord, SetupRecord } from '../health_records.js';
@@ -79,7 +80,14 @@ export interface MountFacts extends MountReply {
   mountsAtRisk?: readonly string[];
   /** The files of `dropped_pages`, without those that are known to be deleted. */
   damagedFiles?: readonly DamagedFile[];
+  /** The files of `data_mismatches`, without those that are known to be resolved. */
+  mismatches?: readonly MismatchedFile[];
 }
+
+/** Of one check and mount. The others get one finding together. */
+export const NAMED_FILES_MAX = 20;
+
+export interface MismatchedFile extends DataMismatch, Pick<DamagedFile, 'path'> {}
 
 export interface DamagedFile extends DroppedFile {
   /** From the root of the volume. Only root can look it up. */

@@ -1,7 +1,7 @@
 /**
  * Looks up the archive manager's state directory, on our mounts and on those of the kernel module.
  * For a cluster, it also reads what the volume stores about fencing. It finds the paths of files
- * that have lost data.
+ * that have lost data or failed a checksum.
  *
  * Invariant: a child process accesses the volume, so a hung mount cannot block `doctor`.
  */
@@ -16,12 +16,13 @@ import { programUrl } from '../../env/paths.js';
 import { lacksCurrentKit, reportIn } from '../../observe/archive/agent_report.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
+import { DATA_MISMATCHES_FILE, parseDataMismatches } from '../../observe/data_mismatches.js';
 import { DROPPED_PAGES_FILE, parseDroppedPages } from '../../observe/dropped_pages.js';
 import { parsePending } from '../../observe/pending.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { isLoopback } from '../setup/members.js';
 import type {
-  DamagedFile, ModuleMount, MountFacts, SetupFacts, StateDirFacts, VolumeFacts,
+  DamagedFile, MismatchedFile, ModuleMount, MountFacts, SetupFacts, StateDirFacts, VolumeFacts,
 } from './finding.js';
 import type { StateQuery, StateReply } from './state_probe_main.js';
 
@@ -103,6 +104,14 @@ export async function probeDamagedFiles(mount: MountInfo, files: MountFacts['fil
     const path = paths[i] ?? null;
     return path === null ? [] : [{ ...file, path }];
   });
+}
+
+export async function probeMismatches(mount: MountInfo, files: MountFacts['files'],
+  stateDir: StateDirFacts): Promise<MismatchedFile[]> {
+  const listed = parseDataMismatches(files?.get(DATA_MISMATCHES_FILE) ?? '');
+  if (listed.length === 0 || stateDir === 'busy' || !isReachable(mount)) return listed;
+
+  return await query('mismatches', mount.mountPoint) ?? listed;
 }
 
 /** The list of mounts comes from the device, so it is available while the cluster is blocked. */

@@ -6,6 +6,7 @@
  */
 import { openFilesystem } from '../../api/filesystem.js';
 import { openFile } from '../../api/open.js';
+import { currentMismatches, openMountedVolume } from '../../archiver.js';
 import { realEnv } from '../../env/env.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { SPARE_DIR, STATE_FILE, VITAL, kitSecOf } from '../../observe/archive/state_dir.js';
@@ -13,6 +14,7 @@ import { ARC, TOTALS_ID, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { addrsWithoutSlot, answeringMounts, fenceRecords, fsidOf, recordedMounts } from
   '../fencing/records.js';
+import type { MismatchedFile } from './finding.js';
 
 /** Whether any file refers to a container. */
 async function hasArchivedFiles(dir: string): Promise<boolean> {
@@ -61,12 +63,19 @@ async function paths(dir: string, ...inos: string[]): Promise<(string | null)[]>
   return found;
 }
 
+async function mismatches(dir: string): Promise<MismatchedFile[]> {
+  await using volume = await openMountedVolume(dir);
+  const current = await currentMismatches(volume);
+  const found = await paths(dir, ...current.map(({ ino }) => String(ino)));
+  return current.flatMap((file, i) => (found[i] == null ? [] : { ...file, path: found[i] }));
+}
+
 function withoutSlot(meta: string): Promise<number[]> {
   return addrsWithoutSlot(realEnv, meta);
 }
 
 const QUERIES = {
-  hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, withoutSlot,
+  hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, mismatches, withoutSlot,
   fsid: (meta: string) => fsidOf(realEnv, meta),
   recordedMounts: (meta: string) => recordedMounts(realEnv, meta),
   answering: (meta: string, ...rids: string[]) => keepingAlive(() =>

@@ -288,6 +288,9 @@ function firstLine(text: string): string {
 
 const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
+/** Its own check reports it until it is resolved, which a log cannot show. */
+const DATA_MISMATCH = / differs from its archived copy at offset \d+/;
+
 const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced within/;
 /** The error is reported after the cluster has continued, because a fence program has no test. */
 const FENCE_ADVICE = 'make sure that fencing works before the next host fails (for fence ' +
@@ -328,7 +331,8 @@ const logs: Check = {
   okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
   find: (f) => f.logs.flatMap(({ path, sizeBytes, lines }) => {
     const found: Finding[] = [];
-    const errors = lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l));
+    const errors = lines.filter((l) =>
+      l.level === 'error' && !isAboutFormerBlank(f, l) && !DATA_MISMATCH.test(l.text));
     const isResolved = areFenceErrorsResolved(f, errors);
     const kinds = kindsOf(errors);
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {

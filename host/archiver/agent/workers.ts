@@ -14,6 +14,7 @@ import type { JobKinds } from './helping.js';
 import { Helping } from './helping.js';
 import { JobBoard } from './job_board.js';
 import { Keeper } from './keeper.js';
+import { MismatchPass } from './mismatch_pass.js';
 import { MovesPass } from './moves_pass.js';
 import { OnlinePass } from './online_pass.js';
 import { Pressure } from './pressure.js';
@@ -46,6 +47,7 @@ export class Workers {
   readonly copy: CopyPass;
   readonly moves: MovesPass;
   readonly online: OnlinePass;
+  readonly mismatches: MismatchPass;
   readonly release: ReleasePass;
   readonly quota: QuotaPass;
   readonly healer: Healer;
@@ -85,6 +87,7 @@ export class Workers {
     this.copy = new CopyPass(ctx, this.seqTimes, this.stager, this.requests, this.pressure, board);
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
+    this.mismatches = new MismatchPass(ctx, this.stager);
     const jobs = new ReleaseJobs(ctx, board, this.stager, this.pressure);
     const unread = new UnreadFiles(ctx, this.seqTimes, roster, this.requests);
     this.release =

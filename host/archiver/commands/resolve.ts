@@ -179,6 +179,8 @@ Promise<boolean> {
   if (file === null || known === null) throw errnoError('ENOENT', 'it has no conflict');
   const paths = await ctx.volume.paths(ino);
   if (paths.length > 0 && paths.every(isQuarantined)) throw errnoError('EINVAL', QUARANTINED_TEXT);
+  // The mark would keep the bytes on disk from being archived.
+  if (side === 'disk') await acceptUnverified(ctx, file, side);
   const kept = side === 'copy' ? await keptRecord(ctx, file) : null;
   const checkUnwritten = async (): Promise<void> => {
     if (kept === null || kept.version === (await file.stat()).dataVersion) return;

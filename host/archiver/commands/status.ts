@@ -44,8 +44,9 @@ import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
 import { countUnread, readMovedCatalogues, readMoves } from '../store/moved_targets.js';
 import { filesWithoutData } from '../store/no_data.js';
-import { MINUTE_MS } from '../tuning.js';
+import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import { sampleIndex } from '../volume/index_sample.js';
+import { currentMismatches } from '../volume/mismatches.js';
 import type { Row } from '../volume/row.js';
 import { RowLookup, readPosix, readRows, tasksAhead } from '../volume/row_pages.js';
 import type { IndexSample, Position, Space } from '../volume/volume.js';
@@ -396,13 +397,23 @@ export class StatusReader {
   private async conflicts(examplesMax: number): Promise<ArchiveStatus['conflicts']> {
     const { volume } = this.ctx;
     const conflicts: ArchiveStatus['conflicts'] = { files: 0, examples: [] };
-    for await (const ino of volume.search(CONFLICT)) {
+    const marked = new Set(await Array.fromAsync(volume.search(CONFLICT)));
+    for (const ino of marked) {
       if (++conflicts.files > examplesMax) continue;
       await using file = await volume.open(ino);
       const conflict = file && await despiteLease(() => readConflict(file));
       const [path] = await volume.paths(ino, 1);
       if (conflict === null || path === undefined) conflicts.files--;
       else conflicts.examples.push({ ino, path, since: conflict.since });
+    }
+
+    // Without an agent, only this mount knows what it has refused to serve.
+    const unmarked = (await currentMismatches(volume))
+      .filter(({ ino }) => !marked.has(BigInt(ino)));
+    for (const { ino, atSec } of unmarked) {
+      if (++conflicts.files > examplesMax) continue;
+      const named = await this.named([BigInt(ino)], 1);
+      conflicts.examples.push(...named.map((file) => ({ ...file, since: atSec * SECOND_MS })));
     }
     return conflicts;
   }

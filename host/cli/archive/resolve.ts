@@ -5,7 +5,8 @@
  */
 import * as fs from 'node:fs/promises';
 import {
-  FileCommands, UNVERIFIED, formerKeptRecord, isFatal, keptRecord, readConflict, restoreAccess,
+  FileCommands, UNVERIFIED, currentMismatches, formerKeptRecord, isFatal, keptRecord, readConflict,
+  restoreAccess,
 } from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath, pathText } from '../../env/os/path_bytes.js';
@@ -67,9 +68,15 @@ function run(args: Args, io: CommandIo): Promise<number> {
   return withArchive(args, io, async (ctx, volume) => {
     let [files, found] = [0, 0];
     await using root = await hostOf(volume, io).openRoot();
+    // Corruption that no reader has met is left to `verify`, so that a wildcard cannot accept it.
+    const unmarked = new Set((await currentMismatches(volume))
+      .flatMap(({ ino, isMarked }) => (isMarked ? [] : BigInt(ino))));
     await FileCommands.run(ctx, async (commands) => {
       for await (const file of named.files(volume.root.dev)) {
         try {
+          const verdict = unmarked.delete(file.ino) ? await commands.verifyOnline(file.ino) : null;
+          if (verdict?.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+
           // A resolved conflict takes a search of the catalogue, so its file has to be named.
           const isNamedToSave = side === null && file.path.equals(encodePath(named.paths[0] ?? ''));
           if (!isNamedToSave && !await hasConflict(ctx, file.ino)) continue;
@@ -88,8 +95,8 @@ function run(args: Args, io: CommandIo): Promise<number> {
       }
     });
     if (found + named.failed === 0) {
-      throw errnoError('ENOENT',
-        "none of these files has a conflict; 'scoutfs archive status' lists those that have");
+      throw errnoError('ENOENT', "none of these files has a conflict; 'scoutfs archive status' "
+        + "lists those that have, and 'scoutfs archive verify --online PATH' finds new ones");
     }
     if (side !== null) io.out(`resolved ${counted(files, 'conflict')}`);
     io.result({ files, kept: side, ...named.result });

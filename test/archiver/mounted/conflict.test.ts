@@ -1,12 +1,19 @@
 /**
  * `verify --online` and `resolve` on a real mount, whose data device is corrupted while the file is
- * in the page cache.
+ * in the page cache. A mismatch that only the mount has found. A writer's crash during a copy.
  */
 import * as fs from 'node:fs';
 import t from 'tap';
+import { initArchive, readPolicy } from '../../../host/archiver/commands/setup.js';
+import { copyNow } from '../../../host/archiver/copy/copy_now.js';
+import { Context } from '../../../host/archiver/store/context.js';
+import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
+import { realClock } from '../../../host/env/clock.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
+import { ONE, ON_DEMAND, Scene } from '../scene.js';
+import { ClusterMounts } from '../../lib/clustermounts.js';
 import { flipBit } from '../../lib/image_faults.js';
-import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { sh, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
 
 const OPTIONS = { skip: skipWithoutFuse() || skipWithout('python3'), timeout: TIMEOUT_MS };
@@ -64,4 +71,60 @@ t.test("a small file is compared with the device, not the daemon's cache", OPTIO
   flipBit(rig.data, 'start-of-the-file');
   t.equal(rig.archive('verify', '--online', rig.file('small')).status, 1);
   t.match(JSON.parse(rig.archive('status', '--json').out), { conflicts: { files: 1 } });
+
+  await t.test('a mismatch that only a reader has met', async (t) => {
+    const names = ['copy', 'disk', 'once', 'unread'];
+    const textOf = (name: string): string => `start-of-${name}\n${numbers(30_000)}`;
+    for (const name of names) fs.writeFileSync(rig.file(name), textOf(name));
+    rig.mustArchive('resolve', rig.file('small'), '--keep', 'copy');
+    rig.mustArchive('copy', rig.mnt);
+    for (const name of names) flipBit(rig.data, `start-of-${name}`);
+
+    const read = (name: string): string =>
+      rig.sh(`dd if=${name} iflag=direct bs=1M status=none 2>&1 || :`).trimEnd();
+    const reported = (): string[][] => [rig.problems().join(), rig.scoutfs('doctor', rig.mnt).out]
+      .map((text) => names.filter((name) =>
+        new RegExp(`[/"']${name}\\b[^]*?scoutfs archive resolve`).test(text)));
+    const met = names.slice(0, 3);
+    for (const name of met) t.match(read(name), /Input\/output error/);
+    t.strictSame(reported(), [met, met], 'status and doctor name them without an agent');
+
+    rig.mustArchive('resolve', rig.file('copy'), '--keep', 'copy');
+    t.ok(read('copy') === textOf('copy').trimEnd(), 'resolve alone brings the copy back');
+    rig.mustArchive('resolve', rig.file('disk'), rig.file('unread'), '--keep', 'disk');
+    t.match(read('disk'), /^rtart-of-disk/, 'or accepts the bytes on disk');
+    t.strictSame(reported(), [['once'], ['once']]);
+
+    rig.archive('run', '--once');
+    t.match(rig.archive('ls', rig.file('once')).out, /conflict/, 'a run makes it a conflict');
+    t.match(read('unread'), /Input\/output error/, 'resolve has accepted no unknown corruption');
+  });
+});
+
+t.test("a writer's crash during a copy leaves the file readable", OPTIONS, async (t) => {
+  const cluster = await ClusterMounts.start('crash', { members: 1, clients: 1 });
+  t.teardown(() => cluster.end());
+  const [agent, writer] = [cluster.node(0), cluster.node(1)];
+  sh('yes old | head -c 128K >table', agent.mnt);
+  const { ino } = fs.statSync(agent.p('table'), { bigint: true });
+  const version = await agent.must('stat', '-s', 'data_version', agent.p('table'));
+
+  await using volume = await openMountedVolume(agent.mnt);
+  const scene = new Scene(false);
+  const effects = { ...scene.effects(), volume, clock: realClock, tuning: {} };
+  await initArchive(effects, readPolicy(Buffer.from(ONE + ON_DEMAND), 'policy'));
+  await using ctx = await Context.open(effects, { mode: 'command' });
+  await ctx.state.settle(realClock);
+
+  // The copy continues while the dead mount still has the file's lock.
+  scene.near.onStep = async () => {
+    if (scene.containers().length === 0 || writer.pid === 0) return;
+    sh('yes new | dd of=table bs=4K count=1 iflag=fullblock oflag=direct conv=notrunc status=none',
+      writer.mnt);
+    await writer.kill();
+  };
+  await copyNow(ctx, [ino]);
+
+  t.equal(await agent.must('stat', '-s', 'data_version', agent.p('table')), version);
+  t.equal(sh('dd if=table bs=4K count=1 iflag=direct status=none | uniq', agent.mnt).trim(), 'new');
 });

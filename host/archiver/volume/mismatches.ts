@@ -1,0 +1,45 @@
+/**
+ * The files whose data this mount has refused to serve, because it differs from their record.
+ *
+ * The mount does not notice a `resolve`, so its list also has entries that are out of date.
+ */
+import { CONFLICT, decodeConflict, recordIds, recordName, recordToCheck }
+  from '../../observe/archive/record.js';
+import type { DataMismatch } from '../../observe/data_mismatches.js';
+import { isErrno } from './mounted_inode.js';
+import type { Volume } from './volume.js';
+
+export interface Mismatch extends DataMismatch {
+  /** The file has a conflict that keeps this record. */
+  isMarked: boolean;
+}
+
+/** @returns null if the file is gone, or no longer checked against that record */
+export async function judgeMismatch(volume: Volume, entry: DataMismatch): Promise<Mismatch | null> {
+  try {
+    await using file = await volume.open(BigInt(entry.ino));
+    if (file?.posix.type !== 'file' || file.posix.nlink === 0) return null;
+
+    const { dataVersion } = await file.stat();
+    const conflict = await file.getXattr(CONFLICT);
+    const kept = conflict === null ? [] : decodeConflict(conflict).kept;
+    const id = recordToCheck(recordIds(await file.hiddenXattrNames()), dataVersion, kept);
+    if (id === undefined || recordName(id) !== entry.record) return null;
+    return { ...entry, isMarked: kept.includes(entry.record) };
+  } catch (e) {
+    if (isErrno(e, 'ESTALE')) return null;
+    // A file that is leased or unreadable must neither hide the others nor pass for resolved.
+    if (isErrno(e, 'EAGAIN', 'EIO', 'EUCLEAN')) return { ...entry, isMarked: false };
+    throw e;
+  }
+}
+
+/** The entries of the mount that are not out of date. */
+export async function currentMismatches(volume: Volume): Promise<Mismatch[]> {
+  const current: Mismatch[] = [];
+  for (const entry of await volume.dataMismatches()) {
+    const mismatch = await judgeMismatch(volume, entry);
+    if (mismatch !== null) current.push(mismatch);
+  }
+  return current;
+}
