@@ -1,9 +1,10 @@
 /**
  * Corrupts the image files of an unmounted volume where they contain a given text, as a failing
- * disk would.
+ * disk would, and reads a corrupt file.
  */
 import * as fs from 'node:fs';
 import { BLOCK_MAGIC_BTREE, BtreeBlock, BtreeItem } from '../../host/core/format.js';
+import { OPEN_OFFLINE } from '../../host/env/arch.js';
 import { nextData } from '../../host/env/device/holes.js';
 
 export const META_BLOCK_BYTES = 65_536;
@@ -54,4 +55,15 @@ export function flipBit(image: string, text: string): void {
     block.writeUInt8(block.readUInt8(at) ^ 1, at);
     return true;
   });
+}
+
+/** Reads as the archive agent does, which the mount does not check. */
+export function uncheckedBytesOf(path: fs.PathLike): Buffer {
+  const { O_DIRECT, O_NOATIME } = fs.constants;
+  const fd = fs.openSync(path, O_DIRECT | O_NOATIME | OPEN_OFFLINE);
+  try {
+    return fs.readFileSync(fd);
+  } finally {
+    fs.closeSync(fd);
+  }
 }

@@ -63,6 +63,8 @@ export async function makeTree(dir: string, largeBytes: number): Promise<void> {
 }
 
 export interface Detail {
+  /** Replaces the plain read of a file's data. */
+  read?: (path: Buffer) => Buffer;
   /** Include the contents; offline files then need an agent. */
   data?: boolean;
   /** Include what only scoutfs has: hidden xattrs, project id, retention, holes. */
@@ -106,7 +108,7 @@ async function factsOf(path: Buffer, stat: fs.BigIntStats, detail: Detail): Prom
     ...stat.isSymbolicLink() ? { target: (await file.readLink()).toString('hex') } : {},
     ...stat.isFile() ? { size: stat.size } : {},
     ...stat.isFile() && detail.data === true
-      ? { sha256: createHash('sha256').update(fs.readFileSync(path)).digest('hex') } : {},
+      ? { sha256: createHash('sha256').update((detail.read ?? fs.readFileSync)(path)).digest('hex') } : {},
     ...onScoutfs ? await scoutfsFacts(file, detail) : {},
   };
 }

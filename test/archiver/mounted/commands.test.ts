@@ -185,6 +185,8 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     must('run', '--once');
     must('release', 'd/small');
     must('stage', 'd');
+    t.throws(() => fs.readFileSync(p('d/small')), { code: 'EIO' }, 'until it is resolved');
+    must('resolve', 'd/small', '--keep', 'disk');
     t.ok(fs.readFileSync(p('d/small')).equals(changed));
   });
 

@@ -13,7 +13,8 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { describeTree, makeTree } from '../catalogue/tree.js';
 import { SHORT_KEEP, SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
-import { META_BLOCK_BYTES, SECTOR_BYTES, flipBit, zeroMetadata } from '../../lib/image_faults.js';
+import { META_BLOCK_BYTES, SECTOR_BYTES, flipBit, uncheckedBytesOf, zeroMetadata }
+  from '../../lib/image_faults.js';
 import { nightly, sh, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
 
@@ -28,7 +29,9 @@ type Manifest = Record<string, string>;
 
 /** Contents and attributes. Restoring a file changes the mtime of its directory. */
 async function manifestOf(rig: SafetyRig): Promise<Manifest> {
-  const tree = await describeTree(rig.mnt, { data: true, scoutfs: true });
+  const read = (path: Buffer): Buffer =>
+    (path.toString().endsWith('/rotten') ? uncheckedBytesOf(path) : fs.readFileSync(path));
+  const tree = await describeTree(rig.mnt, { data: true, scoutfs: true, read });
   return Object.fromEntries(Object.entries(tree).map(([path, facts]) =>
     [path, facts.includes('"nlink"') ? facts : facts.replace(/"mtimeNs":"\d+",/, '')]));
 }
@@ -69,6 +72,7 @@ Promise<void> {
     .filter((path) => facts(expected, path) !== facts(found, path));
   t.strictSame(different, [ROTTEN], 'every other file is identical',
     { excused, files: different.map((path) => [expected[path], found[path]]) });
+  t.throws(() => fs.readFileSync(rig.file(ROTTEN)), { code: 'EIO' }, 'no reader gets its bytes');
   t.match(problems, /'rotten'/, 'status names the corrupt file');
 }
 

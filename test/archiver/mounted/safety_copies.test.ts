@@ -5,7 +5,7 @@
 import * as fs from 'node:fs';
 import t from 'tap';
 import { SHORT_KEEP, SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
-import { SECTOR_BYTES, flipBit, zeroMetadata } from '../../lib/image_faults.js';
+import { SECTOR_BYTES, flipBit, uncheckedBytesOf, zeroMetadata } from '../../lib/image_faults.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 
 const OPTIONS = { skip: skipWithoutFuse() || skipWithout('setfattr'), timeout: TIMEOUT_MS };
@@ -80,7 +80,7 @@ t.test('corruption on the data device does not replace the good copy', NIGHTLY, 
   rig.umount();
   flipBit(rig.data, 'start-of-the-file');
   rig.mount();
-  t.not(fs.readFileSync(rig.file('rotten'), 'utf8'), original, 'the file is corrupt');
+  t.not(uncheckedBytesOf(rig.file('rotten')).toString(), original, 'the file is corrupt');
 
   t.equal(rig.archive('release', rig.file('rotten')).status, 1);
   await rig.passKeep();

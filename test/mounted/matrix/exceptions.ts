@@ -178,6 +178,14 @@ const RESTORE_EXCEPTIONS: readonly Exception[] = [
       + 'file in the destination was written after the restored version.'],
   },
   {
+    routes: RESTORES,
+    files: /^conflicts\//,
+    aspects: /^read$/,
+    becomes: NONE,
+    manual: ['archiver.md', 'restore returns the bytes that were on disk as a file without a '
+      + 'conflict, names it, and exits with 1.'],
+  },
+  {
     routes: IN_PLACE,
     aspects: /^crtime$/,
     becomes: /^\d/,

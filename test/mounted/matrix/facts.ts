@@ -10,6 +10,7 @@ import * as fs from 'node:fs';
 import { timeText } from '../../../host/api/file.js';
 import { openFile } from '../../../host/api/open.js';
 import { errnoName } from '../../../host/observe/errors.js';
+import { uncheckedBytesOf } from '../../lib/image_faults.js';
 import { SEEK, getxattr, listxattr, lseek } from '../../lib/syscalls.js';
 import { HIDDEN_XATTRS } from './kinds.js';
 
@@ -81,14 +82,18 @@ function layoutOf(fd: number): string {
   return offsets.join(' ');
 }
 
-function dataOf(path: Buffer): Aspects {
+function dataOf(path: Buffer, isScoutfs: boolean): Aspects {
   const holes = orCode(() => {
     const fd = fs.openSync(path, 'r');
     const layout = layoutOf(fd);
     fs.closeSync(fd);
     return layout;
   });
-  return { holes, contents: orCode(() => digest(fs.readFileSync(path))) };
+  const contents = orCode(() => digest(fs.readFileSync(path)));
+  if (contents !== 'EIO') return { holes, contents };
+
+  return { holes, read: 'refused',
+    contents: isScoutfs ? orCode(() => digest(uncheckedBytesOf(path))) : contents };
 }
 
 function inodeOf(path: Buffer, stat: fs.BigIntStats): Aspects {
@@ -134,7 +139,7 @@ export async function observeFiles(root: string, isScoutfs: boolean): Promise<Fa
     add(facts, path, { ...inodeOf(bytes, stat), ...own?.aspects });
 
     if (!stat.isFile()) continue;
-    add(facts, path, own?.isOffline === true ? { contents: 'offline' } : dataOf(bytes));
+    add(facts, path, own?.isOffline === true ? { contents: 'offline' } : dataOf(bytes, isScoutfs));
   }
   return facts;
 }

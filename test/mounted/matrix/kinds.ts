@@ -196,16 +196,19 @@ export const KINDS: readonly Kind[] = [
     observeVolume: "scoutfs read-xattr-totals -p . | grep '^743563'",
   },
   {
+    // The mount can check `early` only with the piece hashes in its container's ledger.
     name: 'conflicts',
-    create: 'files early late',
+    create: 'put early 9M; put late',
     archived: 'decay early',
     change: 'decay late',
     observeVolume: String.raw`scoutfs archive ls */conflicts |
       sed -nE 's|.* ([a-z]+/conflicts/[a-z]+) .*conflict.*|\1\tlisted|p'`,
     works: `for f in early late; do
+        prints 'Input/output error' head -c 1 $f
         scoutfs archive resolve $f --to /scratch/good; head -n 1 /scratch/good | grep -x ".*/$f"
         rm /scratch/good
-      done`,
+      done
+      tail -n 2 early | grep -q /early`,
   },
   {
     name: 'pins',
