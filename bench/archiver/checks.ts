@@ -93,7 +93,8 @@ async function fill(site: Site, options: string): Promise<void> {
   await site.init('after: 1h');
   site.writeSmallFiles(3 * ROUNDS * FILES);
   for (const round of rounds) {
-    for (const name of ['plain', 'large']) site.writeLargeFile(site.path(name + round), LARGE_MIB);
+    site.writeLargeFile(site.path(`plain${round}`), LARGE_MIB);
+    site.writeLargeFile(site.path(`large${round}`), LARGE_MIB);
     site.writeLargeFile(site.path(`random${round}`), RANDOM_MIB);
   }
 
@@ -109,7 +110,8 @@ async function dropPages(path: string): Promise<void> {
 }
 
 function deviceBytes({ rig }: Site): number {
-  return Number(/^read_bytes: (\d+)/m.exec(fs.readFileSync(`/proc/${rig.daemonPid}/io`, 'utf8'))?.[1]);
+  const io = fs.readFileSync(`/proc/${rig.daemonPid}/io`, 'utf8');
+  return Number(/^read_bytes: (\d+)/m.exec(io)?.[1]);
 }
 
 async function measure(row: Row, sites: readonly Site[]): Promise<string[]> {

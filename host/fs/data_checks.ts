@@ -127,10 +127,12 @@ export class DataChecks {
   /** Returns if a change may keep the file's blocks up to `last`. @throws Wait, EIO */
   beforeChange(op: Op, lock: LockPtr, inode: InodeRec, last: number): void {
     // A drain would wait for the whole file.
-    if (op.duringDrain === true || inode.size > CHANGED_FILE_BYTES_MAX) return;
+    if (op.duringDrain === true) return;
 
-    const access = this.accessOf(op, lock, inode, false);
-    if (access !== null) this.require(access, { first: 0, last });
+    const range = inode.size <= CHANGED_FILE_BYTES_MAX ? { first: 0, last }
+      : this.knownMismatch(inode.ino, last);
+    const access = range && this.accessOf(op, lock, inode, false);
+    if (range !== null && access !== null) this.require(access, range);
   }
 
   /** Fills `image` with blocks that were just checked. @returns false unless all are in memory */
@@ -150,6 +152,7 @@ export class DataChecks {
 
   /** Call when blocks get other contents under the same data version. */
   forget(ino: number, { first, last }: BlockRange): void {
+    this.d.mismatches.forget(ino, first * BLOCK_BYTES, (last + 1) * BLOCK_BYTES);
     const file = this.files.get(ino);
     if (file === undefined) return;
 
@@ -173,6 +176,12 @@ export class DataChecks {
 
   lockLost(firstIno: number, nr: number): void {
     this.d.reads.lockLost(firstIno, nr);
+  }
+
+  /** A change would end the report, and the corruption would be archived without a conflict. */
+  private knownMismatch(ino: number, last: number): BlockRange | null {
+    const block = (this.d.mismatches.offsetOf(ino) ?? Infinity) / BLOCK_BYTES;
+    return block <= last ? { first: block, last: block } : null;
   }
 
   /** @throws Wait */
@@ -301,7 +310,7 @@ export class DataChecks {
   }
 
   /** @throws Wait, EIO */
-  private start({ lock, file, record, isRead }: Access, unit: Unit, isAhead: boolean): UnitRead {
+  private start({ lock, file, isRead }: Access, unit: Unit, isAhead: boolean): UnitRead {
     const { reads, readMap, counters, mismatches } = this.d;
     const pieces = readMap.pieces(lock, file.ino, unit);
     const read = reads.start(file.ino, unit, pieces, isAhead, ({ hasLostLock }, matches) => {
@@ -309,7 +318,7 @@ export class DataChecks {
       if (matches) {
         this.noteGood(file, unit);
         file.mismatches?.delete(unit.first);
-        mismatches.noteGood(file.ino, record.name, offsetOf(unit));
+        mismatches.forget(file.ino, offsetOf(unit), offsetOf(unit) + unit.lenBytes);
       } else {
         this.noteMismatch(file, unit, hasLostLock);
       }

@@ -17,10 +17,9 @@ import type { OpSource } from './vfs.js';
 const FILES_MAX = 1000;
 /** Mismatches of one file within this time get one log line. */
 const BURST_SEC = 60;
-const ADVICE = "Run 'scoutfs archive verify --online PATH', and then 'scoutfs archive resolve "
-  + "--keep copy PATH' to get the archived data back, or use '--keep disk' if the data on the "
-  + 'device is right, as after a crash of an earlier release or a rollback. A mount with '
-  + 'verify_data=0 reads it as it is';
+const ADVICE = "Run 'scoutfs archive resolve --keep copy PATH' to get the archived data back, or "
+  + "use '--keep disk' if the data on the device is right, as after a crash of an earlier release "
+  + 'or a rollback. A mount with verify_data=0 reads it as it is';
 
 export interface DataMismatchesDeps {
   items: Items;
@@ -58,10 +57,15 @@ export class DataMismatches {
     void this.log(ino, offset);
   }
 
-  /** Call when a unit has matched. The device may have recovered. */
-  noteGood(ino: number, record: string, offset: number): void {
-    const file = this.files.get(ino);
-    if (file?.record === record && file.offset === offset) this.files.delete(ino);
+  /** The start of a unit that has differed, under this record or an earlier one. */
+  offsetOf(ino: number): number | undefined {
+    return this.files.get(ino)?.offset;
+  }
+
+  /** Call when the bytes from `start` to before `end` have matched or were replaced. */
+  forget(ino: number, start: number, end: number): void {
+    const offset = this.offsetOf(ino);
+    if (offset !== undefined && start <= offset && offset < end) this.files.delete(ino);
   }
 
   private async log(ino: number, offset: number): Promise<void> {

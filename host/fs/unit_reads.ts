@@ -9,8 +9,8 @@
  *   - only bytes that have matched are copied to a reader
  *   - a buffer is reused only when no device read and no thread uses it
  */
+import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Clock } from '../env/clock.js';
-import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
 import type { Pipeline } from '../env/pipeline.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -64,7 +64,7 @@ export class UnitReads {
   private memory: Uint8Array | null = null;
   private usedChunks = 0;
 
-  constructor(private readonly device: Device, private readonly pipeline: Pipeline,
+  constructor(private readonly device: DataBuffer, private readonly pipeline: Pipeline,
     private readonly clock: Clock) {}
 
   /** Whether readahead of this unit would start at once. Frees idle buffers for it. */
@@ -137,12 +137,15 @@ export class UnitReads {
   }
 
   private async load({ unit, chunks }: UnitRead, pieces: readonly Piece[]): Promise<void> {
+    const { device } = this;
     const reads = chunks.flatMap((chunk, nr) => {
       const first = unit.first + nr * CHUNK_BLOCKS;
       const end = Math.min(first + CHUNK_BLOCKS, unit.last + 1);
       const parts = pieces.flatMap((piece) => clip(piece, first, end) ?? []);
       zeroGaps(chunk.subarray(0, (end - first) * BLOCK_BYTES), first, parts);
-      return parts.map((p) => this.device.read(p.blkno * BLOCK_BYTES, placeIn(chunk, first, p)));
+      return parts
+        .filter((p) => !device.readHeld(p.blkno * BLOCK_BYTES, placeIn(chunk, first, p)))
+        .map((p) => device.read(p.blkno * BLOCK_BYTES, placeIn(chunk, first, p)));
     });
 
     for (const result of await Promise.allSettled(reads)) {

@@ -35,8 +35,8 @@ t.test('the source uses no name without a declaration', async (t) => {
   t.strictSame(undeclared, [], 'declare these in host/archiver/state/keys.ts or xattrs.ts');
   t.strictSame(computing.sort(), [
     'archiver/agent/job_board.ts', 'archiver/state/calls.ts', 'archiver/state/family.ts',
-    'archiver/state/keys.ts', 'archiver/state/ledger.ts', 'archiver/state/record.ts',
-    'fs/hidden_xattrs.ts',
+    'archiver/state/keys.ts', 'archiver/state/ledger.ts', 'fs/hidden_xattrs.ts',
+    'observe/archive/record.ts',
   ], 'other modules take their names from the declarations');
   t.strictSame(wordsIn('`${ARC}one.${n}` /arc\\.(?:two|three)/ "scoutfs.hide.srch.arc.four"'),
     ['one', 'two', 'three', 'four'], 'the search finds each spelling');

@@ -6,7 +6,7 @@ import { hash, randomBytes } from 'node:crypto';
 import t from 'tap';
 import { encodeRecord } from '../../host/archiver/state/record.js';
 import { FS_ZONE, XATTR_TYPE } from '../../host/core/constants.js';
-import { OPEN_OFFLINE, O_NOATIME } from '../../host/env/arch.js';
+import { OPEN_OFFLINE, O_DIRECT, O_NOATIME } from '../../host/env/arch.js';
 import type { ReadIn } from '../../host/fs/vfs.js';
 import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, SET_SIZE } from '../../host/fs/vfs.js';
 import { Wait } from '../../host/mount/op.js';
@@ -24,6 +24,7 @@ const MIB = 1 << 20;
 const PIECE = 4 * MIB;
 const O_RDWR = 2;
 const AGENT = O_NOATIME | OPEN_OFFLINE;
+const AGENT_DIRECT = AGENT | O_DIRECT;
 const CONTAINER = 77n;
 
 /** A file whose bytes are on the device only, and the agent's side of it. */
@@ -252,12 +253,26 @@ t.test('no change builds on corrupt data', async (t) => {
   t.equal(await a.read(0, MIB), 'right', 'a truncate can remove the corrupt part');
 });
 
+t.test('a large file cannot be changed once a reader has found it corrupt', async (t) => {
+  const a = await Archived.unrecorded(100_000);
+  await a.file.setattr({ valid: SET_SIZE, size: 1024 * MIB });
+  await a.record({ size: 1024 * MIB });
+  a.corrupt(0);
+  t.equal(await a.read(0), 'EIO');
+
+  await a.m.clock.advance(3600_000);
+  t.equal(await errno(a.file.write(1024 * MIB, Buffer.from('x'))), 'EIO');
+  await a.archive.release(0, 25);
+  t.strictSame(a.m.fs.mismatches.save(), [], 'the report ends with the blocks');
+});
+
 t.test("only an agent's direct reads get corrupt bytes", async (t) => {
   const a = await Archived.make(100_000);
   a.corrupt(0);
-  t.equal(await a.read(0, BLOCK, { fh: AGENT }), 'wrong');
-  t.equal(await a.read(0, BLOCK, { fh: AGENT, direct: false }), 'EIO');
-  t.equal(await a.read(0, 1, { fh: AGENT, stored: true }), 'EIO');
+  t.equal(await a.read(0, BLOCK, { fh: AGENT_DIRECT }), 'wrong');
+  t.equal(await a.read(0, BLOCK, { fh: AGENT_DIRECT, direct: false }), 'EIO', 'through mmap');
+  t.equal(await a.read(0, BLOCK, { fh: AGENT }), 'EIO', 'as with page_cache=0');
+  t.equal(await a.read(0, BLOCK, { fh: O_DIRECT }), 'EIO');
 });
 
 t.test('a conflict ends earlier verdicts, and its resolution ends the errors', async (t) => {
@@ -269,7 +284,7 @@ t.test('a conflict ends earlier verdicts, and its resolution ends the errors', a
   await a.setXattr(CONFLICT, encodeJson({ since: 0, kept: [first] }));
   t.equal(await a.read(0), 'EIO');
 
-  (await a.file.read(0, BLOCK, { fh: AGENT })).copy(a.bytes);
+  (await a.file.read(0, BLOCK, { fh: AGENT_DIRECT })).copy(a.bytes);
   await a.record({ generation: 1 });
   t.equal(await a.read(0), 'EIO', 'although the bytes on disk are archived too');
   await a.setXattr(CONFLICT, null);

@@ -9,7 +9,7 @@ import {
 /** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */
 export const CONFLICT = `${ARC_SEARCHABLE}conflict`;
 /** On an unnamed file: what the manager stages from it has matched the target's record. */
-export const VERIFIED = `${ARC}verified`;
+export const VERIFIED = 'scoutfs.hide.verified_stage';
 export const RECORD = /^scoutfs\.hide\.arc\.(\d{1,20})(?:\.([1-9]\d{0,8}))?$/;
 
 /** A range of a file, stored contiguously in a container. */
