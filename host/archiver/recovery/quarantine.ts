@@ -8,11 +8,12 @@
  *   - no agent copies anything from here, so it never becomes a version
  *   - nothing here is replaced or removed; the administrator deletes the directory
  *   - after `restrictToRoot`, only root can open a file here, even by an old NFS handle
- *   - root can then read it, unless it has a conflict or is partly offline
+ *   - a file keeps its record while that may be the last reference to a needed copy
  */
 import { errnoError } from '../../observe/errors.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { clearRetention } from '../restore/attributes.js';
+import type { Pins } from '../restore/copy_references.js';
 import { unless } from '../restore/directory.js';
 import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { joinPath, openAt, splitPath } from '../restore/tree.js';
@@ -20,7 +21,6 @@ import { differsFrom } from '../stage/conflict.js';
 import { clip } from '../stage/stage_plan.js';
 import { readRecords, recordFor, removeRecordsBefore } from '../state/record.js';
 import { markUnverified, readFormer } from '../state/unverified.js';
-import type { Context } from '../store/context.js';
 import { QUARANTINED_TEXT, QUARANTINE_DIR, isStatePath } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 
@@ -40,6 +40,8 @@ export async function userPaths(volume: Volume, ino: bigint): Promise<Buffer[]> 
 type Make = (directory: TreeDirectory, name: Buffer) => Promise<void>;
 
 export class Quarantine {
+  /** The files that this run replaces with their archived version, or with a later state. */
+  readonly superseded = new Set<number>();
   private readonly added = new InoBitmap();
 
   constructor(private readonly root: TreeDirectory) {}
@@ -143,11 +145,21 @@ export async function markQuarantined(file: Inode): Promise<void> {
   await markUnverified(file, (await file.stat()).dataVersion, former);
 }
 
+interface QuarantinedTree {
+  root: TreeDirectory;
+  pins: Pins;
+  quarantine: Quarantine;
+}
+
 /** A mount refuses to serve bytes that differ from their record, and these can be a later write. */
-async function removeFalseRecord(ctx: Context, file: Inode): Promise<void> {
+async function removeFalseRecord({ pins, quarantine }: QuarantinedTree, file: Inode):
+Promise<void> {
   const stat = await file.stat();
   const record = recordFor(await readRecords(file), stat);
-  if (record === null || stat.offlineBlocks > 0 || !await differsFrom(ctx, file, record)) return;
+  if (record === null || stat.offlineBlocks > 0) return;
+  if (!quarantine.superseded.has(Number(file.ino)) && await pins.mayExist(record)) return;
+  if (!await differsFrom(pins.ctx, file, record)) return;
+
   await removeRecordsBefore(file, { version: record.version, generation: record.generation + 1 });
 }
 
@@ -166,16 +178,16 @@ Promise<void> {
 }
 
 /** Gives root the files that have no other name. A file handle bypasses their directory. */
-export async function restrictToRoot(root: TreeDirectory, ctx: Context,
+export async function restrictToRoot(tree: QuarantinedTree,
   onError: (path: Buffer, error: unknown) => void): Promise<void> {
-  const { volume } = ctx;
+  const { root, pins: { ctx: { volume } } } = tree;
   for await (const { file, names } of quarantinedFiles(volume)) {
     if ((await userPaths(volume, file.ino)).length > 0) continue;
 
     const isPrivate = file.posix.uid === 0 && (file.posix.mode & 0o7777) === PRIVATE_MODE;
     try {
       if (!isPrivate || (await file.stat()).retention) await restrictFile(root, file, names);
-      await removeFalseRecord(ctx, file);
+      await removeFalseRecord(tree, file);
     } catch (e) {
       onError(joinPath(names), e);
     }

@@ -359,6 +359,7 @@ export class RollForward {
     const why = isCopied ? "its blocks hold a later write, or another file's data; they are"
       : "this volume's version has no copy; it is";
     recovery.err(`${escapePath(pathOf(place))}: ${why} kept as ${await quarantine.link(file)}`);
+    quarantine.superseded.add(own.ino);
   }
 
   private guarded<T>(place: Place, work: () => Promise<T>): Promise<T | null> {

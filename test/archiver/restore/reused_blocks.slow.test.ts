@@ -99,6 +99,30 @@ void t.test('no record makes a mount refuse the later write in the quarantine', 
   t.strictSame(recordIds([...saved.xattrs.keys()]), []);
 });
 
+void t.test('a file whose path stays empty keeps its copy from expiring', async (t) => {
+  const { s, dump } = await snapshot();
+  const volume = loadDump(dump).mount().volume();
+  const { mount } = volume;
+  reuse(mount, 'copied');
+  const { ino, xattrs } = mount.find('copied');
+  const references = (names: Iterable<string>): string[] =>
+    [...names].filter((name) => name.includes('.totl.arc.'));
+  const before = references(xattrs.keys());
+  t.equal(before.length, 1);
+
+  // The copy of its blocks does not fit, and then its replacement fails.
+  const errnos: 'ENOSPC'[] = ['ENOSPC'];
+  volume.onStep = (op) => { if (op === 'create file') throw errnoError(errnos.pop() ?? 'EIO'); };
+  await command(s, { volume }, (recovery, ctx) => adoptArchive(ctx, recovery,
+    { root: simRoot(volume), allowGaps: true, onLoss: () => undefined }));
+  t.notOk('copied' in textsOf(await treeOf(s, mount)));
+  const left = (): string[] => references(mount.find(`${QUARANTINE_DIR}/${ino}`).xattrs.keys());
+  t.strictSame(left(), before);
+
+  await adoptIn(s, mount, { checksAllData: true });
+  t.strictSame(left(), before, 'also after another run');
+});
+
 void t.test('the owner of a file in the quarantine still gets its earlier versions', async (t) => {
   const s = await Scene.start(POLICY);
   await put(s.mount, { f: 'first' });
