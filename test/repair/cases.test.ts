@@ -84,15 +84,20 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   });
 
   await t.test('no archive record stays for a version that later writes would reach', async (t) => {
-    const names = [0, 7].map((version) => `scoutfs.hide.arc.${version}`);
+    const record = (...containers: number[]): string => JSON.stringify({ size: 2, dataSeq: '1',
+      segments: containers.map((id, offset) => [offset, 1, String(id), 0, 'a'.repeat(64)]) });
+    const added = Object.entries({
+      'scoutfs.hide.arc.0': record(5), 'scoutfs.hide.srch.totl.arc.6386275.5.0': '1',
+      'scoutfs.hide.arc.7': record(5, 6), 'scoutfs.hide.srch.totl.arc.6386275.6.0': '1',
+    });
     const pair = damaged((v) => {
-      for (const [i, name] of names.entries()) {
-        v.addItems(...xattrItems(samples.file, 90 + i, name, Buffer.from('{}')));
+      for (const [i, [name, value]] of added.entries()) {
+        v.addItems(...xattrItems(samples.file, 90 + i, name, Buffer.from(value)));
       }
     });
-    t.strictSame(await repaired(pair), []);
+    t.strictSame(await repaired(pair), ['outdated /big file']);
     const { xattrs } = (await contentsOf(pair.meta)).files.get(samples.file) ?? {};
-    t.strictSame(names.filter((name) => xattrs?.has(name)), names.slice(0, 1));
+    t.strictSame(added.filter(([name]) => xattrs?.has(name)), added.slice(0, 2));
   });
 
   await t.test('malformed items lose only what users could see of them', async (t) => {

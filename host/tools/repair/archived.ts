@@ -16,7 +16,7 @@ import { assert } from '../../observe/errors.js';
 import { newBlock } from '../../disk/block.js';
 import type { Extent } from './inode.js';
 import type { ArchivePart } from './losses.js';
-import { valueOfParts } from './xattrs.js';
+import { REFERENCE, valueOfParts } from './xattrs.js';
 import type { Xattrs } from './xattrs.js';
 
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.\d+)?$/;
@@ -44,8 +44,9 @@ export function recordVersion(name: string): number | null {
   return version === undefined ? null : Number(version);
 }
 
-export const isRecordOrLedgerXattr = (name: string): boolean =>
-  RECORD.test(name) || LEDGER_XATTR.test(name);
+/** The manager's xattrs that a repair reads or drops. */
+export const isArchiveXattr = (name: string): boolean =>
+  RECORD.test(name) || name.startsWith(REFERENCE) || LEDGER_XATTR.test(name);
 
 /** @returns null if it is malformed */
 function parseRecord(value: Buffer): FileRecord | null {

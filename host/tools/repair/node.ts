@@ -12,7 +12,7 @@ import { dtOfMode } from '../check/dir.js';
 import { XattrIds } from '../check/table.js';
 import { parseTags } from '../check/xattr.js';
 import { ACCESS_XATTRS } from './access.js';
-import { isRecordOrLedgerXattr } from './archived.js';
+import { isArchiveXattr } from './archived.js';
 import type { Edits } from './edits.js';
 import { inodeOf } from './inode.js';
 import type { Trees } from './trees.js';
@@ -85,7 +85,7 @@ export class Node {
 
   private omit(parts: readonly Stored[]): boolean {
     const name = intactName(parts, this.trees.sb.fmtVers);
-    if (name === null || ACCESS_XATTRS.includes(name) || isRecordOrLedgerXattr(name)) return false;
+    if (name === null || ACCESS_XATTRS.includes(name) || isArchiveXattr(name)) return false;
 
     const id = thirdOfId(parts[0]?.id ?? '');
     this.omitted ??= { ids: new XattrIds(this.trees.memory), nextId: 0, hasHidden: false };

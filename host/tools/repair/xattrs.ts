@@ -1,14 +1,16 @@
 /**
  * Makes the xattrs of an inode valid. Padding and ids are corrected, because users see neither. An
  * xattr that is incomplete, that no mount would accept, or that has a newer namesake is dropped.
- * So is an archive record of a data version that the inode has lost: later writes would reach that
- * version with other data.
+ * So is an archive record of a data version that the inode has lost, with its references: later
+ * writes would reach that version with other data. Such an inode is outdated.
  */
 import { CRC_INIT, crc32c } from '../../core/crc32c.js';
 import { FS_ZONE, XATTR_MAX_PART_SIZE, XATTR_TYPE, Xattr } from '../../core/format.js';
 import type { Inode } from '../../core/format.js';
 import { xattrParts } from '../../core/xattr_parts.js';
-import { parseRecordName } from '../../observe/archive/record.js';
+import type { RecordId } from '../../observe/archive/record.js';
+import { decodeRecord, parseRecordName } from '../../observe/archive/record.js';
+import { TOTALS_ID } from '../../observe/archive/stored.js';
 import { assert } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import { hasValidNamespace, tagProblem } from '../check/xattr.js';
@@ -20,6 +22,8 @@ import type { Stored } from './version.js';
 
 /** Offset of the padding in the header. */
 const PADDING = 3;
+/** Prefix of the xattrs with which a file keeps an archive container alive. */
+export const REFERENCE = `scoutfs.hide.srch.totl.arc.${TOTALS_ID}.`;
 
 const hashOf = (name: string): number => crc32c(CRC_INIT, Buffer.from(name, 'latin1'));
 
@@ -64,6 +68,31 @@ export function groupXattrs(items: readonly Stored[], fmtVers: number):
   return { valid, invalid };
 }
 
+/** A malformed record uses none. */
+function referencesOf(id: RecordId, parts: readonly Stored[]): string[] {
+  try {
+    const { segments } = decodeRecord(id, valueOfParts(parts));
+    return segments.map(({ container }) => `${REFERENCE}${container}.0`);
+  } catch {
+    return [];
+  }
+}
+
+/** The records of versions after `dataVersion`, and the references that only they use. */
+function namesOfLostVersions(xattrs: Xattrs, dataVersion: Inode['dataVersion']): Set<string> {
+  const records = [...xattrs].flatMap(([name, parts]) => {
+    const id = parseRecordName(name);
+    return id === null ? [] : { name, id, parts };
+  });
+  const { lost = [], kept = [] } =
+    Object.groupBy(records, ({ id }) => (id.version > dataVersion ? 'lost' : 'kept'));
+  if (lost.length === 0) return new Set();
+
+  const namesOf = (some: typeof records): Set<string> =>
+    new Set(some.flatMap(({ name, id, parts }) => [name, ...referencesOf(id, parts)]));
+  return namesOf(lost).difference(namesOf(kept));
+}
+
 /** @returns the node's xattrs as they are stored now, and the next free id */
 export function settleXattrs(plan: Plan, node: Node, { nextXattrId, dataVersion }: Inode):
     { xattrs: Xattrs; nextXattrId: number } {
@@ -79,8 +108,10 @@ export function settleXattrs(plan: Plan, node: Node, { nextXattrId, dataVersion 
   let nextId = items.reduce((next, { id }) => Math.max(next, thirdOfId(id) + 1),
     Math.max(nextXattrId, omitted?.nextId ?? 0));
   const [xattrs, ids] = [new Map<string, Stored[]>(), new Set<number>()];
+  const lost = namesOfLostVersions(valid, dataVersion);
+  if (lost.size > 0) plan.losses.add(ino, 'outdated');
   for (const [name, parts] of valid) {
-    if ((parseRecordName(name)?.version ?? 0) > dataVersion) {
+    if (lost.has(name)) {
       for (const part of parts) edits.replace(part, undefined);
       continue;
     }
