@@ -487,3 +487,20 @@ t.test('the advice for the corrupt sync log of a fenced mount', async (t) => {
   t.equal(text.match(/repair --crashed/g)?.length, 3);
   t.match(text, /has failed, and holds the lock.*is fenced, but not reclaimed.*1 warning in/s);
 });
+
+t.test('a logged data mismatch is reported unless its mount still lists it', async (t) => {
+  const control = { data_mismatches: '5 scoutfs.hide.arc.1 0 1\n' };
+  const facts = factsOf(t.testdir(), { control });
+  const reported = (ident: string, name: string): string => {
+    const text = `${ident} ${name} differs from its archived copy at offset 0, so reads fail`;
+    const lines = [{ time: '', level: 'error', text }];
+    return examine({ ...facts, logs: [{ path: 'log', sizeBytes: 0, text: '', lines }] })
+      .filter((f) => f.check === 'logs').map((f) => `${f.level}: ${f.advice}`).join();
+  };
+  const [ident, warned] = ['f.000000.r.000000', /^warning: .*archive verify .*--online/];
+  for (const name of ['"a" (inode 5)', 'inode 5']) t.notMatch(reported(ident, name), /warning/);
+  t.match(reported(ident, '"corrupt" (inode 6)'), warned, 'evicted from the list');
+  t.match(reported('f.000000.r.000001', '"a" (inode 5)'), warned, 'before a remount');
+  t.match(reported(ident, '"inode 5 differs from its archived copy at offset 0" (inode 6)'),
+    warned, 'a name that imitates the message');
+});

@@ -8,6 +8,7 @@ import { reportIn } from '../../observe/archive/agent_report.js';
 import type { Corruption } from '../../observe/corruption_log.js';
 import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptions } from
   '../../observe/corruption_log.js';
+import { DATA_MISMATCHES_FILE, parseDataMismatches } from '../../observe/data_mismatches.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { bytesText, counted, hex16 } from '../../util/text.js';
 import { fieldsOf } from '../cluster_view.js';
@@ -288,8 +289,21 @@ function firstLine(text: string): string {
 
 const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
-/** Its own check reports it until it is resolved, which a log cannot show. */
-const DATA_MISMATCH = / differs from its archived copy at offset \d+/;
+/** The mount and the inode. The path between them can contain the same words. */
+const DATA_MISMATCH = /^(\S+) .*\binode (\d+)\)? differs from its archived copy at offset \d+/;
+const MISMATCH_ADVICE = "check the data device, and run 'scoutfs archive verify --online PATH' " +
+  'unless the file has been resolved; this warning ends after 24 hours';
+
+/** Another check judges the files that a mount lists. A remount or a full list loses entries. */
+function withoutListedMismatches({ mounts }: Facts, lines: readonly LogLine[]): LogLine[] {
+  const listed = new Set(mounts.flatMap(({ mount, files }) =>
+    parseDataMismatches(files?.get(DATA_MISMATCHES_FILE) ?? '')
+      .map(({ ino }) => `${mount.ident} ${ino}`)));
+  return lines.filter(({ text }) => {
+    const [, ident = '', ino = ''] = DATA_MISMATCH.exec(text) ?? [];
+    return !listed.has(`${ident} ${ino}`);
+  });
+}
 
 const FENCE_ERROR = /could not be fenced|the fence agent failed for|not fenced within/;
 /** The error is reported after the cluster has continued, because a fence program has no test. */
@@ -331,8 +345,8 @@ const logs: Check = {
   okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
   find: (f) => f.logs.flatMap(({ path, sizeBytes, lines }) => {
     const found: Finding[] = [];
-    const errors = lines.filter((l) =>
-      l.level === 'error' && !isAboutFormerBlank(f, l) && !DATA_MISMATCH.test(l.text));
+    const errors = withoutListedMismatches(f, lines)
+      .filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l));
     const isResolved = areFenceErrorsResolved(f, errors);
     const kinds = kindsOf(errors);
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
@@ -340,7 +354,9 @@ const logs: Check = {
       const text = `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`;
 
-      if (CORRUPTION.test(last.text)) {
+      if (DATA_MISMATCH.test(last.text)) {
+        found.push(warning(id, path, text, MISMATCH_ADVICE));
+      } else if (CORRUPTION.test(last.text)) {
         found.push(problem(id, path, text, corruptionAdvice(last.text)));
       } else if (id === 'error') found.push(warning(id, path, text));
       else if (isResolved) found.push(note(id, path, text, TESTED_ADVICE));
