@@ -348,6 +348,19 @@ await t.test('an agent verifies each mismatch promptly, and once', async (t) => 
   t.equal(reads.bytes, 5000);
 });
 
+await t.test('an agent has the mount check a good file again, ever less often', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const minutes: number[] = [];
+  let minute = 0;
+  startAgent(s, patched(s, 'a', (file) => {
+    file.dropCache = () => Promise.resolve(void minutes.push(minute));
+  }));
+  await s.clock.advance(MINUTE_MS);
+  listMismatch(s, 'a');
+  for (; minute < 6; minute++) await s.clock.advance(MINUTE_MS);
+  t.strictSame(minutes, [0, 0, 1, 3], 'the verification, and three checks');
+});
+
 await t.test('--keep disk ends the conflict of a file that is also unverified', async (t) => {
   const s = await archived(ONE + ON_DEMAND);
   corruptOnDisk(s, 'a');

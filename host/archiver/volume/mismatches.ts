@@ -6,7 +6,7 @@
 import { CONFLICT, decodeConflict, recordIds, recordName, recordToCheck }
   from '../../observe/archive/record.js';
 import type { DataMismatch } from '../../observe/data_mismatches.js';
-import { isErrno } from './mounted_inode.js';
+import { MountedInode, isErrno } from './mounted_inode.js';
 import type { Volume } from './volume.js';
 
 export interface Mismatch extends DataMismatch {
@@ -42,4 +42,25 @@ export async function currentMismatches(volume: Volume): Promise<Mismatch[]> {
     if (mismatch !== null) current.push(mismatch);
   }
   return current;
+}
+
+/**
+ * Has the mount check the data of an entry again, because `Inode.read` bypasses its checks. The
+ * mount repeats its verdict for a minute after a mismatch. A partly offline file is not read.
+ * @returns whether the mount no longer lists the file
+ */
+export async function recheckMismatch(volume: Volume, { ino, offset }: DataMismatch):
+Promise<boolean> {
+  try {
+    await using file = await volume.open(BigInt(ino));
+    if (file !== null && (await file.stat()).offlineBlocks === 0) {
+      await file.dropCache();
+      if (file instanceof MountedInode) {
+        await file.with('scan', (open) => Array.fromAsync(open.read(offset, 1)));
+      }
+    }
+  } catch (e) {
+    if (!isErrno(e, 'ESTALE', 'EAGAIN', 'EIO')) throw e;
+  }
+  return (await volume.dataMismatches()).every((entry) => entry.ino !== ino);
 }

@@ -6,7 +6,7 @@
 import * as fs from 'node:fs/promises';
 import {
   FileCommands, UNVERIFIED, currentMismatches, formerKeptRecord, isFatal, keptRecord, readConflict,
-  restoreAccess,
+  recheckMismatch, restoreAccess,
 } from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath, pathText } from '../../env/os/path_bytes.js';
@@ -49,6 +49,9 @@ Promise<void> {
 const EARLIER_TEXT =
   "; an earlier conflict remains: save that copy with '--to FILE', then use '--keep disk'";
 
+const REFUSED_TEXT = 'it matches its copy again, but the mount has yet to confirm that; '
+  + 'stage it if it is partly offline, and run the command again in a minute';
+
 function sideOf(args: Args): Side | null {
   const [keep, to] = [args.value('keep'), args.value('to')];
   if (to !== undefined && keep === undefined && args.rest().length === 1) return null;
@@ -69,13 +72,21 @@ function run(args: Args, io: CommandIo): Promise<number> {
     let [files, found] = [0, 0];
     await using root = await hostOf(volume, io).openRoot();
     // Corruption that no reader has met is left to `verify`, so that a wildcard cannot accept it.
-    const unmarked = new Set((await currentMismatches(volume))
-      .flatMap(({ ino, isMarked }) => (isMarked ? [] : BigInt(ino))));
+    const unmarked = new Map((await currentMismatches(volume))
+      .filter(({ isMarked }) => !isMarked).map((entry) => [BigInt(entry.ino), entry]));
     await FileCommands.run(ctx, async (commands) => {
       for await (const file of named.files(volume.root.dev)) {
         try {
+          const entry = unmarked.get(file.ino);
           const verdict = unmarked.delete(file.ino) ? await commands.verifyOnline(file.ino) : null;
           if (verdict?.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+          if (side !== null && entry !== undefined && verdict?.outcome === 'good') {
+            found++;
+            if (!await recheckMismatch(volume, entry)) throw errnoError('EAGAIN', REFUSED_TEXT);
+            files++;
+            io.out(`${pathText(file.path)}: matches its copy again; check the data device`);
+            continue;
+          }
 
           // A resolved conflict takes a search of the catalogue, so its file has to be named.
           const isNamedToSave = side === null && file.path.equals(encodePath(named.paths[0] ?? ''));

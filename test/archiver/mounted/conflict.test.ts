@@ -99,6 +99,27 @@ t.test("a small file is compared with the device, not the daemon's cache", OPTIO
     t.match(rig.archive('ls', rig.file('once')).out, /conflict/, 'a run makes it a conflict');
     t.match(read('unread'), /Input\/output error/, 'resolve has accepted no unknown corruption');
   });
+
+  await t.test('a mismatch ends when the device has recovered', async (t) => {
+    const names = ['by-resolve', 'by-agent'];
+    for (const name of names) fs.writeFileSync(rig.file(name), `start-of-${name}\n`.padEnd(99_000));
+    rig.mustArchive('copy', ...names.map((name) => rig.file(name)));
+    for (const name of names) {
+      flipBit(rig.data, `start-of-${name}`);
+      t.throws(() => rig.sh(`dd if=${name} iflag=direct bs=1M status=none`), /Input\/output error/);
+      flipBit(rig.data, `rtart-of-${name}`);
+    }
+    const resolve = () => rig.archive('resolve', rig.file('by-resolve'), '--keep', 'copy');
+    const reported = (): string[] | null => rig.problems().join().match(/by-\w+/g);
+    t.match(JSON.stringify(resolve()), /again in a minute/);
+
+    // This ends the daemon's verdicts without the wait, and keeps its list.
+    t.equal(rig.scoutfs('restart', rig.mnt).status, 0);
+    t.has(resolve(), { status: 0, json: { files: 1 } });
+    t.strictSame(reported(), ['by-agent']);
+    rig.archive('run', '--once');
+    t.equal(reported(), null);
+  });
 });
 
 t.test("a writer's crash during a copy leaves the file readable", OPTIONS, async (t) => {
