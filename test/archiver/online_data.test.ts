@@ -361,12 +361,23 @@ await t.test('an agent has the mount check a good file again, ever less often', 
   t.strictSame(minutes, [0, 0, 1, 3], 'the verification, and three checks');
 });
 
-await t.test('--keep disk ends the conflict of a file that is also unverified', async (t) => {
+await t.test('only --keep disk ends the conflict of a file that is also unverified', async (t) => {
   const s = await archived(ONE + ON_DEMAND);
   corruptOnDisk(s, 'a');
   const { ino, dataVersion } = s.mount.find('a');
   s.mount.setXattr('a', UNVERIFIED, `{"version":"${dataVersion}"}`);
   await verifyFile(s, 'a');
+  await t.rejects(s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'copy')),
+    /unverified.*resolve --to FILE/);
+  const saved = await s.with(async (ctx) => {
+    await using file = await ctx.volume.open(ino) as Inode;
+    const pieces: Buffer[] = [];
+    await readArchived(ctx, new StageService(ctx), await keptRecord(ctx, file),
+      (bytes) => Promise.resolve(void pieces.push(Buffer.from(bytes))));
+    return Buffer.concat(pieces);
+  });
+  t.strictSame(saved, bytesOf('a'), 'that advice works');
+
   await s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'disk'));
   t.equal((await verifyFile(s, 'a')).outcome, 'good');
 });

@@ -188,6 +188,12 @@ Promise<boolean> {
       + "'--to FILE', merge the two, then use '--keep disk'");
   };
   await checkUnwritten();
+  // The bytes on disk can be another user's, so they must not become a version of this file.
+  if (kept !== null && await file.getXattr(UNVERIFIED) !== null) {
+    throw errnoError('EINVAL', 'its contents on disk are unverified, so they cannot be archived '
+      + "first; save its copy with 'scoutfs archive resolve --to FILE PATH', move FILE over it, "
+      + 'and set its owner and mode');
+  }
   const verdict = await verifyOnline(ctx, stager, ino);
   if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
   // Also before the copy: if that fails, the next run treats the new conflict as known.
