@@ -5,6 +5,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { stageByReading } from '../../../host/archiver.js';
 import { flipBit } from '../../lib/image_faults.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
@@ -85,7 +86,19 @@ t.test('corrupt units of dense and sparse files', OPTIONS, async (t) => {
   rig.archive('run', '--once');
   expect('after the bytes on disk were archived', CASES);
   rig.mustArchive('release', ...paths(CASES));
-  rig.mustArchive('stage', ...paths(CASES));
+  const [byUser, ...staged] = CASES as [Case, ...Case[]];
+  fs.writeFileSync(rig.file('lost'), 'its copy is lost');
+  rig.mustArchive('copy', rig.file('lost'));
+  rig.mustArchive('release', rig.file('lost'));
+  for (const path of rig.containersWith('near', 'its copy is lost')) fs.rmSync(path);
+  const stageAsUser = (name: string): Promise<void> =>
+    stageByReading({ path: Buffer.from(rig.file(name)), segments: [] });
+  await rig.withAgent(async () => {
+    await t.resolves(stageAsUser(byUser.name), 'a user can stage a file that has a conflict');
+    await t.rejects(stageAsUser('lost'), /Input\/output error/, 'a failed stage is still an error');
+  });
+  t.notOk(rig.isOffline(byUser.name));
+  rig.mustArchive('stage', ...paths(staged));
   expect('after a release and a stage', CASES);
 
   const [emptied, ...others] = CASES as [Case, ...Case[]];
