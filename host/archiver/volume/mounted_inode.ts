@@ -87,7 +87,7 @@ export class MountedInode implements Inode {
   readonly ino: bigint;
   readonly posix: PosixStat;
   private readonly files = new Map<OpenMode, Promise<ArchiveFile>>();
-  private direct: Promise<DirectFile | null> | undefined;
+  private direct: Promise<DirectFile> | undefined;
   /** For the reads that get no slot for read-ahead. */
   private reads: Gate | undefined;
   private isClosed = false;
@@ -270,17 +270,15 @@ export class MountedInode implements Inode {
   async [Symbol.asyncDispose](): Promise<void> {
     this.isClosed = true;
     await Promise.allSettled([...this.files.values(), ...this.direct ? [this.direct] : []]
-      .map(async (file) => (await file)?.close()));
+      .map(async (file) => (await file).close()));
   }
 
   private fill(buffer: Uint8Array, offset: number): Promise<number> {
     return this.mayBlock(async (file) => {
       // Only our own mounts are known to support O_DIRECT, and with any alignment.
       const isDirect = this.byNumber !== null && !this.isClosed && !this.isLeased;
-      const source = isDirect ? await (this.direct ??= reopenDirect(file.fd)) : file;
-      if (source === null) {
-        throw errnoError('EIO', `cannot open '${file.name}' with O_DIRECT; check 'ulimit -n'`);
-      }
+      const source = !isDirect ? file : await (this.direct ??= reopenDirect(file.fd))
+        .catch((e: unknown) => { throw failure(`cannot open '${file.name}' with O_DIRECT`, e); });
       return readFully(source.fd, buffer, offset)
         .catch((e: unknown) => { throw failure(`read failed on '${file.name}'`, e); });
     });

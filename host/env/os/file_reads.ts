@@ -8,11 +8,10 @@ import { OPEN_OFFLINE } from '../arch.js';
 
 export type DirectFile = Pick<fs.promises.FileHandle, 'fd' | 'close'>;
 
-/** Opens a file again, for reads with O_DIRECT. @returns null if that is not possible */
-export function reopenDirect(fd: number): Promise<DirectFile | null> {
+/** Opens a file again, for reads with O_DIRECT. */
+export function reopenDirect(fd: number): Promise<DirectFile> {
   const { O_DIRECT, O_NOATIME } = fs.constants;
-  return fs.promises.open(`/proc/self/fd/${fd}`, O_DIRECT | O_NOATIME | OPEN_OFFLINE)
-    .catch(() => null);
+  return fs.promises.open(`/proc/self/fd/${fd}`, O_DIRECT | O_NOATIME | OPEN_OFFLINE);
 }
 
 const read = promisify(fs.read);

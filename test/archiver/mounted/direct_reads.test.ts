@@ -1,6 +1,7 @@
 /** The manager's O_DIRECT reads: cached and dirty pages, EOF and offline data. */
 import * as fs from 'node:fs';
 import t from 'tap';
+import { MOUNT_GONE } from '../../../host/archiver/stop.js';
 import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { flipBit } from '../../lib/image_faults.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
@@ -34,7 +35,7 @@ t.test('direct reads', OPTIONS, async (t) => {
   rig.sh('sync small; python3 -c "import mmap, os; mmap.mmap(os.open(\'small\', os.O_RDWR), 0)[:]"');
   flipBit(rig.data, 'start-of-the-small-file');
   await using cached = await open('small');
-  t.ok(Buffer.from(await cached?.read(0, small.length) ?? small).toString() !== small,
+  t.ok(Buffer.from(await cached?.read(0, small.length) ?? []).toString() === `r${small.slice(1)}`,
     'a small read comes from the device too');
 
   const out = rig.sh(`python3 - ${process.execPath} ${programPath('scoutfs')} 2>&1 <<'END'
@@ -56,4 +57,9 @@ END`);
   rig.mustArchive('stage', rig.file('intact'));
   await Promise.all([blocked, read]);
   t.ok(TEXT.startsWith(pieces.join('')), 'reads of a file that was released wait for the stage');
+
+  await using unread = await open('small');
+  await unread?.stat();
+  rig.kill();
+  await t.rejects(async () => unread?.read(0, 1), { code: MOUNT_GONE }, 'a dead mount is no EIO');
 });
