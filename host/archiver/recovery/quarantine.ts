@@ -155,9 +155,12 @@ interface QuarantinedTree {
 async function removeFalseRecord({ pins, quarantine }: QuarantinedTree, file: Inode):
 Promise<void> {
   const stat = await file.stat();
-  const record = recordFor(await readRecords(file), stat);
+  const records = await readRecords(file);
+  const record = recordFor(records, stat);
   if (record === null || stat.offlineBlocks > 0) return;
-  if (!quarantine.superseded.has(Number(file.ino)) && await pins.mayExist(record)) return;
+  // The earlier records would go too, and one of them can have the only good copy.
+  const needed = quarantine.superseded.has(Number(file.ino)) ? [] : records;
+  for (const each of needed) if (await pins.mayExist(each)) return;
   if (!await differsFrom(pins.ctx, file, record)) return;
 
   await removeRecordsBefore(file, { version: record.version, generation: record.generation + 1 });

@@ -154,9 +154,10 @@ export class Settler {
   /** Recognizes a ledger without its path, and a file that may have lost its archive record. */
   private noteArchivePart(ino: number, inode: Inode, xattrs: Xattrs): void {
     const { losses } = this.plan;
+    const mayLackRecord = losses.has(ino, 'xattrs') ? inode.onlineBlocks + inode.offlineBlocks > 0
+      : losses.has(ino, 'outdated') && inode.offlineBlocks > 0;
     if (isLedger(xattrs)) losses.archiveParts.set(ino, 'ledger');
-    else if (losses.has(ino, 'xattrs') && inode.onlineBlocks + inode.offlineBlocks > 0
-        && currentRecords(xattrs, inode).length === 0
+    else if (mayLackRecord && currentRecords(xattrs, inode).length === 0
         && (this.hasArchive ??= this.entriesOf(ROOT_INO, STATE_DIR).has(STATE_DIR))) {
       losses.archiveParts.set(ino, 'record');
     }
