@@ -33,7 +33,7 @@ import { WeightedCache } from '../util/weighted_cache.js';
 import type { CurrentRecord, CurrentRecords } from './current_records.js';
 import type { DataMismatches } from './data_mismatches.js';
 import type { BlockRange } from './exclusive.js';
-import { BLOCK_BYTES } from './ext.js';
+import { BLOCK_BYTES, BLOCK_MAX } from './ext.js';
 import type { InodeRec } from './inode_item.js';
 import type { LedgerPieces } from './ledger_pieces.js';
 import type { ReadMap } from './read_map.js';
@@ -119,6 +119,11 @@ export class DataChecks {
     if (access === null) return null;
 
     if (!this.require(access, range)) this.d.counters.inc(C.data_unchecked_reads);
+    const known = this.knownMismatch(inode.ino, BLOCK_MAX);
+    if (known !== null && access.file.good.firstAbsent(known.first) > known.last) {
+      this.d.mismatches.noteGood(inode.ino, access.record.name);
+    }
+
     const read = readAt(access.file, range.last);
     if (read?.state === 'kept' && leadsOn(read, range)) this.startAhead(access, read.unit);
     return access.file;
@@ -152,7 +157,6 @@ export class DataChecks {
 
   /** Call when blocks get other contents under the same data version. */
   forget(ino: number, { first, last }: BlockRange): void {
-    this.d.mismatches.forget(ino, first * BLOCK_BYTES, (last + 1) * BLOCK_BYTES);
     const file = this.files.get(ino);
     if (file === undefined) return;
 
@@ -311,14 +315,13 @@ export class DataChecks {
 
   /** @throws Wait, EIO */
   private start({ lock, file, isRead }: Access, unit: Unit, isAhead: boolean): UnitRead {
-    const { reads, readMap, counters, mismatches } = this.d;
+    const { reads, readMap, counters } = this.d;
     const pieces = readMap.pieces(lock, file.ino, unit);
     const read = reads.start(file.ino, unit, pieces, isAhead, ({ hasLostLock }, matches) => {
       counters.add(C.data_checked_blocks, unit.last + 1 - unit.first);
       if (matches) {
         this.noteGood(file, unit);
         file.mismatches?.delete(unit.first);
-        mismatches.forget(file.ino, offsetOf(unit), offsetOf(unit) + unit.lenBytes);
       } else {
         this.noteMismatch(file, unit, hasLostLock);
       }

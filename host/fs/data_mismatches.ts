@@ -62,10 +62,12 @@ export class DataMismatches {
     return this.files.get(ino)?.offset;
   }
 
-  /** Call when the bytes from `start` to before `end` have matched or were replaced. */
-  forget(ino: number, start: number, end: number): void {
-    const offset = this.offsetOf(ino);
-    if (offset !== undefined && start <= offset && offset < end) this.files.delete(ino);
+  /**
+   * Call when that unit is good again, as after a transient fault. An entry of another record
+   * stays, because it shows `doctor` that the logged mismatch was resolved.
+   */
+  noteGood(ino: number, record: string): void {
+    if (this.files.get(ino)?.record === record) this.files.delete(ino);
   }
 
   private async log(ino: number, offset: number): Promise<void> {

@@ -262,8 +262,6 @@ t.test('a large file cannot be changed once a reader has found it corrupt', asyn
 
   await a.m.clock.advance(3600_000);
   t.equal(await errno(a.file.write(1024 * MIB, Buffer.from('x'))), 'EIO');
-  await a.archive.release(0, 25);
-  t.strictSame(a.m.fs.mismatches.save(), [], 'the report ends with the blocks');
 });
 
 t.test("only an agent's direct reads get corrupt bytes", async (t) => {
@@ -340,6 +338,7 @@ t.test('a repair through another mount ends the errors', async (t) => {
   repair();
   await a.record({ generation: 2 });
   t.equal(await a.read(0), 'right');
+  t.equal(a.m.fs.mismatches.save().length, 1, 'the outdated entry tells doctor of the repair');
 });
 
 t.test('a request that a drain has admitted waits for no ledger and no other unit', async (t) => {
