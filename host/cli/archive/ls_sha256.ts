@@ -42,7 +42,8 @@ export function listSha256(args: Args, io: CommandIo): Promise<number> {
     const pages = mapAhead(named.batches(dev, PAGE_FILES), PAGES_AHEAD,
       async (files) => ({ files, found: await digests.of(files) }));
 
-    let [listed, unread] = [0, 0];
+    let listed = 0;
+    let unread = 0;
     async function* entries(): AsyncGenerator<Entry> {
       for await (const { files, found } of pages) {
         for (const file of files) {
