@@ -43,7 +43,8 @@ cd "${dir}"; eval "$(cat)"; echo $action >> calls
 
   const system = { ...realSystem, read: (path: string) =>
     (path === '/proc/8/cmdline' ? 'node\0scoutfs-fenced\0' : realSystem.read(path)) };
-  const facts = (): Facts => ({ system, nowSec: minutes * 60, isRoot: true }) as unknown as Facts;
+  const facts = (): Facts =>
+    ({ system, nowSec: minutes * 60, isRoot: true, mounts: [] }) as unknown as Facts;
   return {
     dir, watch, facts,
     reload: (word: string) => { setup = load(word); },

@@ -30,7 +30,7 @@ import { freePort } from '../lib/mounted.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 /** Series of one mount: what a Prometheus that watches hundreds of them can bear. */
-const SERIES_MAX = 651;
+const SERIES_MAX = 654;
 
 const times = new OpTimes();
 const tape = {
