@@ -14,6 +14,7 @@
  *
  * Spec: data.md 14. Reasons: docs/decisions/0076.
  */
+import { hash } from 'node:crypto';
 import { blocksRoundUp } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import type { U64 } from '../core/u64.js';
@@ -43,6 +44,8 @@ import { UNIT_BYTES_MAX } from './unit_reads.js';
 const WHOLE_SEGMENT_BYTES_MAX = 8 << 20;
 /** A larger file would delay its first change for too long. */
 const CHANGED_FILE_BYTES_MAX = 256 << 20;
+/** Up to this size, hashing takes less time than a trip to another thread. */
+const REPLY_HASH_BYTES_MAX = 64 << 10;
 const GOOD_MS = 24 * 3600_000;
 const MISMATCH_MS = 60_000;
 /** An older error is from a read that nobody has waited for. */
@@ -82,6 +85,13 @@ export interface CheckedFile {
   reads: UnitRead[];
 }
 
+/** What a READ has to do with its blocks. */
+export interface ReadCheck {
+  readonly file: CheckedFile;
+  /** If set, the READ covers exactly this unit, and must pass its bytes to `accepts`. */
+  readonly unit: Unit | null;
+}
+
 interface Mismatch {
   unit: Unit;
   count: number;
@@ -111,22 +121,38 @@ export class DataChecks {
   constructor(private readonly d: DataChecksDeps) {}
 
   /**
-   * Returns if online blocks may be served.
-   * @returns the argument for `copy`; null for a file without checksums @throws Wait, EIO
+   * Returns if online blocks may be read.
+   * @param mayDefer the caller can leave the check of a small unit to `accepts`
+   * @returns null for a file without checksums @throws Wait, EIO
    */
-  beforeRead(op: Op, lock: LockPtr, inode: InodeRec, range: BlockRange): CheckedFile | null {
+  beforeRead(op: Op, lock: LockPtr, inode: InodeRec, range: BlockRange, mayDefer: boolean):
+  ReadCheck | null {
     const access = this.accessOf(op, lock, inode, true);
     if (access === null) return null;
 
+    const { file } = access;
+    const unit = mayDefer ? this.smallUnitOf(access, range) : null;
+    if (unit !== null) return { file, unit };
+
     if (!this.require(access, range)) this.d.counters.inc(C.data_unchecked_reads);
     const known = this.knownMismatch(inode.ino, BLOCK_MAX);
-    if (known !== null && access.file.good.firstAbsent(known.first) > known.last) {
+    if (known !== null && file.good.firstAbsent(known.first) > known.last) {
       this.d.mismatches.noteGood(inode.ino, access.record.name);
     }
 
-    const read = readAt(access.file, range.last);
+    const read = readAt(file, range.last);
     if (read?.state === 'kept' && leadsOn(read, range)) this.startAhead(access, read.unit);
-    return access.file;
+    return { file, unit: null };
+  }
+
+  /** Whether a READ may reply with `image`. Otherwise it must be repeated. */
+  accepts({ file, unit }: ReadCheck, image: Uint8Array): boolean {
+    if (unit === null) return true;
+    if (hash('sha256', image.subarray(0, unit.lenBytes)) !== unit.sha256) return false;
+
+    this.d.counters.add(C.data_checked_blocks, unit.last + 1 - unit.first);
+    this.noteGood(file, unit);
+    return true;
   }
 
   /** Returns if a change may keep the file's blocks up to `last`. @throws Wait, EIO */
@@ -141,7 +167,7 @@ export class DataChecks {
   }
 
   /** Fills `image` with blocks that were just checked. @returns false unless all are in memory */
-  copy(file: CheckedFile, { first, last }: BlockRange, image: Uint8Array): boolean {
+  copy({ file }: ReadCheck, { first, last }: BlockRange, image: Uint8Array): boolean {
     const sources: UnitRead[] = [];
     for (let block = first; block <= last;) {
       const read = readAt(file, block);
@@ -180,6 +206,22 @@ export class DataChecks {
 
   lockLost(firstIno: number, nr: number): void {
     this.d.reads.lockLost(firstIno, nr);
+  }
+
+  /**
+   * The unit that a READ can hash in its own buffer, which saves a wait and a second run.
+   * @returns null unless it is small, has exactly these blocks, and is unchecked and unsuspected
+   */
+  private smallUnitOf(access: Access, { first, last }: BlockRange): Unit | null {
+    const { file, record } = access;
+    if (file.good.firstAbsent(first) > last || file.mismatches !== null) return null;
+    if (this.d.mismatches.offsetOf(file.ino) !== undefined) return null;
+
+    const segment = segmentFrom(record, first);
+    if (segment === undefined || segment.length > REPLY_HASH_BYTES_MAX) return null;
+
+    const unit = this.unitAt(access, segment, first);
+    return unit?.sha256 != null && unit.first === first && unit.last === last ? unit : null;
   }
 
   /** A change would end the report, and the corruption would be archived without a conflict. */

@@ -117,6 +117,20 @@ class Archived {
       (e: unknown) => errno(Promise.reject(e as Error)));
   }
 
+  /** A lookup reads a byte to raise the kernel's size, and continues after a thrown error. */
+  readForLookup(): Promise<unknown> {
+    const { m } = this;
+    return m.run((op) => {
+      try {
+        return m.fs.read(op, m.caller, this.file.ino,
+          { fh: AGENT, offset: 0, size: 1, direct: true, stored: true, forWrite: false });
+      } catch (e) {
+        if (e instanceof Wait) throw e;
+        return 'continues';
+      }
+    });
+  }
+
   async readAll(stepBytes = 128 << 10): Promise<string[]> {
     const results = new Set<string>();
     for (let at = 0; at < this.bytes.length; at += stepBytes) {
@@ -157,6 +171,38 @@ t.test('each byte is read from the device once, and checked once a day', async (
   t.equal(await costOfRead(), BLOCK, 'the verdict outlasts the lock');
   await a.m.clock.advance(24 * 3600_000);
   t.equal(await costOfRead(), PIECE, 'a random read starts no readahead');
+});
+
+t.test('a small file is checked in the read that serves it', async (t) => {
+  const size = BLOCK - 100;
+  const a = await Archived.make(size);
+  t.strictSame([await a.read(0), a.readBytes], ['right', BLOCK]);
+  await a.file.write(size, Buffer.from('x'), { append: true });
+  t.equal(a.readBytes, 2 * BLOCK, 'an append reads the old block, and repeats no check');
+
+  const b = await Archived.make(size);
+  const recover = b.corrupt(0);
+  t.strictSame([await b.read(0), b.m.fs.mismatches.save().length], ['EIO', 1]);
+  recover();
+  await b.m.clock.advance(60_000);
+  t.strictSame([await b.read(0), b.m.fs.mismatches.save()], ['right', []]);
+
+  const c = await Archived.make(size);
+  c.corrupt(0);
+  t.equal(await c.readForLookup(), 'continues');
+});
+
+t.test('the cached contents of a new file prove nothing about the device', async (t) => {
+  const m = new FakeMount();
+  const a = new Archived(m, await File.make({}, m, 'f'), randomBytes(BLOCK));
+  await a.file.write(0, a.bytes, { direct: false });
+  await m.commit();
+  await a.record();
+  a.corrupt(0);
+  t.equal(await a.read(0, BLOCK, { direct: false, fh: 0 }), 'right');
+
+  await a.dropCaches();
+  t.equal(await a.read(0), 'EIO');
 });
 
 t.test('more readers than buffers', async (t) => {
@@ -215,17 +261,7 @@ t.test('a device error fails the read, and frees the buffers', async (t) => {
   a.m.device.read = (_, buf) => read(-1, buf);
   for (let nr = 0; nr < 10; nr++) t.equal(await a.read(0), 'EIO');
 
-  // A lookup reads the last byte to raise the kernel's size, and continues after a thrown error.
-  const outcome = await a.m.run((op) => {
-    try {
-      return a.m.fs.read(op, a.m.caller, a.file.ino,
-        { fh: AGENT, offset: 0, size: 1, direct: true, stored: true, forWrite: false });
-    } catch (e) {
-      if (e instanceof Wait) throw e;
-      return 'continues';
-    }
-  });
-  t.equal(outcome, 'continues');
+  t.equal(await a.readForLookup(), 'continues');
 
   a.m.device.read = read;
   t.strictSame([await a.read(0), a.m.fs.mismatches.save()], ['right', []]);
