@@ -72,6 +72,11 @@ export class CurrentRecords {
     return inode.nextXattrId === 0 ? null : unlessCorrupt(() => this.find(op, lock, inode));
   }
 
+  /** @throws Wait */
+  hasConflict(lock: LockPtr, ino: number): boolean {
+    return unlessCorrupt(() => this.xattrs.find(lock, ino, CONFLICT_NAME)) !== null;
+  }
+
   private describes(op: Op, lock: LockPtr, inode: InodeRec): boolean {
     const file = this.search(op, lock, inode);
     if (hasVersion(file, inode)) return true;

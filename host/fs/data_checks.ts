@@ -123,10 +123,12 @@ export class DataChecks {
   /**
    * Returns if online blocks may be read.
    * @param mayDefer the caller can leave the check of a small unit to `accepts`
-   * @returns null for a file without checksums @throws Wait, EIO
+   * @returns null if there is nothing to check @throws Wait, EIO
    */
   beforeRead(op: Op, lock: LockPtr, inode: InodeRec, range: BlockRange, mayDefer: boolean):
   ReadCheck | null {
+    if (this.isVerifiedStage(lock, inode, range)) return null;
+
     const access = this.accessOf(op, lock, inode, true);
     if (access === null) return null;
 
@@ -194,11 +196,8 @@ export class DataChecks {
     }
   }
 
-  /** `forget` for staged blocks. @param isVerified the archive manager has checked them */
-  noteStaged(inode: InodeRec, range: BlockRange, isVerified: boolean): void {
-    this.forget(inode.ino, range);
-    if (!isVerified) return;
-
+  /** Call after `forget` for staged blocks that the archive manager has checked. */
+  noteVerified(inode: InodeRec, range: BlockRange): void {
     // In a conflict, the agent stages the side that is in doubt.
     const file = this.fileOf(inode);
     if (file.record === null || file.record.keptNr === 0) this.noteGood(file, range);
@@ -206,6 +205,16 @@ export class DataChecks {
 
   lockLost(firstIno: number, nr: number): void {
     this.d.reads.lockLost(firstIno, nr);
+  }
+
+  /** Decoding the record would cost more than the rest of a small file's READ. @throws Wait */
+  private isVerifiedStage(lock: LockPtr, inode: InodeRec, { first, last }: BlockRange): boolean {
+    const file = this.files.get(inode.ino);
+    if (file?.record !== null || !this.isCurrent(file, inode)) return false;
+    if (file.good.firstAbsent(first) <= last) return false;
+
+    const isListed = this.d.mismatches.offsetOf(inode.ino) !== undefined;
+    return !isListed && !this.d.records.hasConflict(lock, inode.ino);
   }
 
   /**
@@ -245,9 +254,11 @@ export class DataChecks {
 
   private fileOf(inode: InodeRec): CheckedFile {
     const file = this.files.get(inode.ino);
-    const isValid = file?.dataVersion === inode.dataVersion &&
-      this.d.clock.monotonicMs() - file.sinceMs < GOOD_MS;
-    return isValid ? file : this.reset(inode);
+    return file !== undefined && this.isCurrent(file, inode) ? file : this.reset(inode);
+  }
+
+  private isCurrent({ dataVersion, sinceMs }: CheckedFile, inode: InodeRec): boolean {
+    return dataVersion === inode.dataVersion && this.d.clock.monotonicMs() - sinceMs < GOOD_MS;
   }
 
   private reset({ ino, dataVersion }: InodeRec): CheckedFile {

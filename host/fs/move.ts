@@ -161,7 +161,8 @@ export class Moves {
       if (stop !== null) break;
 
       const placed = { first: placeOf(m, part.start), last: placeOf(m, extEnd(part)) - 1 };
-      if (m.stage) checks?.noteStaged(to, placed, isVerified);
+      if (m.stage) checks?.forget(to.ino, placed);
+      if (isVerified) checks?.noteVerified(to, placed);
       moved = extEnd(part);
     }
     if (moved > at) to.size = maxPos(to.size, targetOf(m, minPos(posOfBlock(moved), m.end)));

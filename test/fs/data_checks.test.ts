@@ -3,7 +3,9 @@
  * data that is right never gives EIO.
  */
 import { hash, randomBytes } from 'node:crypto';
+import koffi from 'koffi';
 import t from 'tap';
+import { Batches } from '../../host/api/batch.js';
 import { encodeRecord } from '../../host/archiver/state/record.js';
 import { FS_ZONE, XATTR_TYPE } from '../../host/core/constants.js';
 import { OPEN_OFFLINE, O_DIRECT, O_NOATIME } from '../../host/env/arch.js';
@@ -15,7 +17,7 @@ import type { FileRecord, Segment } from '../../host/observe/archive/record.js';
 import { CONFLICT, VERIFIED, recordName } from '../../host/observe/archive/record.js';
 import { ledgerPath } from '../../host/observe/archive/state_dir.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
-import { Archive, BLOCK } from '../lib/archive.js';
+import { Archive, BLOCK, ioctl } from '../lib/archive.js';
 import { File, errno } from '../lib/fakefile.js';
 import { keyString } from '../lib/fakeitems.js';
 import { FakeMount, nameOf, newEntry } from '../lib/fakemount.js';
@@ -138,6 +140,15 @@ class Archived {
     }
     return [...results];
   }
+}
+
+function batchesOf(m: FakeMount): Batches {
+  return new Batches(async (name, requests, results, fields) => {
+    const { result } = await ioctl(m, 1, name, { ...fields,
+      requestsPtr: koffi.address(requests), requestsBytes: requests.length,
+      resultsPtr: koffi.address(results), resultsBytes: results.length });
+    return Number(result);
+  });
 }
 
 t.test('only a corrupt unit fails, and is reported', async (t) => {
@@ -332,6 +343,10 @@ t.test('staged data is checked, unless the archive manager has just checked it',
     await a.archive.release(0, 4);
     if (how === 'STAGE') {
       t.equal(await a.archive.stage(0, bytes, {}, { flags: AGENT | O_RDWR }), bytes.length);
+    } else if (how.endsWith('batch')) {
+      const { dataVersion } = await a.archive.stat();
+      const request = { ino: BigInt(a.file.ino), dataVersion, data: bytes };
+      t.has(await batchesOf(a.m).stage([request], how === 'verified batch'), [{ errno: null }]);
     } else {
       const name = `temp${++tempsNr}`;
       const temp = await File.make({}, a.m, name);
@@ -345,9 +360,15 @@ t.test('staged data is checked, unless the archive manager has just checked it',
   };
 
   const a = await Archived.make(size);
-  await restage(a, a.bytes, 'verified move');
-  t.strictSame([await a.read(0), a.readBytes], ['right', BLOCK]);
-  for (const how of ['STAGE', 'move']) {
+  for (const how of ['verified move', 'verified batch']) {
+    await restage(a, a.bytes, how);
+    t.strictSame([await a.read(0), a.readBytes], ['right', BLOCK], how);
+  }
+  await a.m.clock.advance(24 * 3600_000);
+  a.readBytes = 0;
+  t.strictSame([await a.read(0), a.readBytes], ['right', size], 'a day later');
+
+  for (const how of ['STAGE', 'move', 'batch']) {
     await restage(a, randomBytes(size), how);
     t.equal(await a.read(0), 'EIO', how);
     await restage(a, a.bytes, how);
@@ -365,6 +386,11 @@ t.test('staged data is checked, unless the archive manager has just checked it',
     await restage(b, randomBytes(size), 'verified move');
     t.equal(await b.read(0), 'EIO', 'all of it');
   }
+
+  const c = await Archived.unrecorded(size);
+  await c.setXattr(CONFLICT, encodeJson({ since: 0, kept: [await c.record()] }));
+  await restage(c, randomBytes(size), 'verified batch');
+  t.equal(await c.read(0), 'EIO', 'the side that is in doubt, in a batch');
 });
 
 t.test('a repair through another mount ends the errors', async (t) => {

@@ -33,7 +33,7 @@ import { Describer } from '../batch/describe.js';
 import type { BatchRequest } from '../batch/format.js';
 import {
   BATCH_BUFFER_BYTES_MAX, BATCH_DATA_BYTES_MAX, CREATED, DESCRIBE_REFUSE_OPEN, KEEP_CTIME,
-  RELEASE_REFUSE_WRITERS, RESULT, Requests,
+  RELEASE_REFUSE_WRITERS, RESULT, Requests, STAGE_VERIFIED,
 } from '../batch/format.js';
 import { Results } from '../batch/results.js';
 import { repeat, runOrRepeat } from '../context.js';
@@ -166,13 +166,15 @@ ReturnType<typeof load> {
   return loaded;
 }
 
+const FLAGS_MAX = { describe: DESCRIBE_REFUSE_OPEN, record: 0, release: RELEASE_REFUSE_WRITERS,
+  stage: STAGE_VERIFIED, create: 0 };
+
 /** Validates the struct and reads the requests. @throws Wait, EINVAL, EFAULT */
 function load(d: BatchDeps, inv: BatchInvocation, name: 'describe' | 'create' | Change):
 { requests: Requests; results: Results } {
   const { requestsPtr, requestsBytes, resultsBytes, dataBytesMax, flags } = inv.arg;
-  const [flagsMax, dataBytesLimit] =
-    name === 'describe' ? [DESCRIBE_REFUSE_OPEN, BATCH_DATA_BYTES_MAX]
-      : [name === 'release' ? RELEASE_REFUSE_WRITERS : 0, 0];
+  const flagsMax = FLAGS_MAX[name];
+  const dataBytesLimit = name === 'describe' ? BATCH_DATA_BYTES_MAX : 0;
   const hasBodies = name !== 'describe' && name !== 'release';
   if (flags > flagsMax || dataBytesMax > dataBytesLimit || requestsBytes > BATCH_BUFFER_BYTES_MAX
     || resultsBytes < RESULT.END) throw errnoError('EINVAL');
