@@ -4,6 +4,7 @@
  * Invariants
  *   - an entry with the wanted contents stays; with `overwrite` it gets the wanted attributes
  *   - an entry is given up for replacement only with `overwrite`
+ *   - a file with a conflict is not replaced by bytes that are in doubt
  *   - a second run recognizes the entries that an interrupted one has created
  */
 import type { InodeLine } from '../catalogue/line.js';
@@ -17,6 +18,7 @@ import { Problem } from './report.js';
 import type { TreeFile, TreeStat } from './tree.js';
 import { temporaryName } from './tree.js';
 import type { Level, LinkSource } from './tree_rules.js';
+import { isRecovery } from './tree_rules.js';
 import type { Leaf } from './versions.js';
 
 /**
@@ -47,6 +49,10 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
   if (dest.o.isReplica !== true && typeOf({ mode: Number(stat.mode) }) === 'directory') {
     throw new Problem('exists', 'exists and is a directory; move it away, or use --to');
   }
+  if (likeness === 'different' && await wouldHideConflict(dest, old, stat, leaf)) {
+    throw new Problem('exists', 'has a conflict, and this version may be corrupt too; '
+      + "'scoutfs archive resolve --keep copy PATH' brings the earlier copy back");
+  }
   if (isForeign || (likeness === 'different' && dest.o.overwrite === false)) {
     throw new Problem('exists', dest.o.isReplica === true ? 'exists with other contents'
       : 'exists; use --overwrite to replace it, or --to for another destination');
@@ -56,6 +62,16 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
     await correct(dest, old, stat, place, likeness === 'newest' ? newest : inode);
   }
   return likeness;
+}
+
+/** The new file would be readable and have no conflict, so the earlier copy would expire. */
+async function wouldHideConflict(dest: Destination, old: TreeFile, stat: TreeStat,
+  { inode, contents }: Leaf): Promise<boolean> {
+  if (isRecovery(dest.o) || contents?.conflict == null) return false;
+  if (!hasType(stat.mode, inode)) return false;
+
+  await using existing = await ExistingFile.open(old, stat, dest.isScoutfs);
+  return await existing?.hasConflict() === true;
 }
 
 export async function compare(dest: Destination, old: TreeFile, stat: TreeStat, leaf: Leaf):

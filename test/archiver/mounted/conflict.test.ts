@@ -44,6 +44,11 @@ END`);
   t.equal(rig.archive('resolve', rig.file('corrupt'), '--to', saved).status, 1, 'as a new file');
   t.equal(rig.archive('verify', '--online').status, 1, 'which decides nothing');
 
+  rig.archive('run', '--once');
+  const restored = rig.archive('restore', rig.file('corrupt'), '--overwrite');
+  t.match([restored.status, restored.err], [1, /resolve .*--keep copy/], 'restore refuses it');
+  t.throws(() => fs.readFileSync(rig.file('corrupt')), { code: 'EIO' });
+
   rig.mustArchive('resolve', rig.mnt, '--keep', 'disk');
   t.strictSame([rig.problems(), rig.archive('verify', '--online').status], [[], 0]);
   t.ok(rig.read('corrupt') !== original, 'the bytes on disk stay');
