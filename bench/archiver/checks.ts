@@ -5,6 +5,7 @@
  * mounts in turn, so that it meets cold caches and compiled code. The figures are medians over the
  * rounds, and a ratio is that of speeds. Needs root.
  */
+import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
 import { dropCachedPages } from '../../host/env/os/directory_io.js';
@@ -31,6 +32,9 @@ const LARGE_MIB = Number(opts.mib);
 const RANDOM_MIB = 32;
 const RANDOM_READS = 1000;
 const OVERWRITES = 10;
+/** Too large for a batch call, and too small for a move. */
+const MEDIUM_BYTES = 512 << 10;
+const MEDIUM_FILES = 32;
 /** As cat(1) reads. */
 const buffer = Buffer.alloc(128 << 10);
 
@@ -69,6 +73,8 @@ const small = (set: number, count = FILES) => (site: Site, round: number): strin
   Array.from({ length: count }, (_, nr) => site.smallFile((set * ROUNDS + round) * FILES + nr));
 const large = (name: string) => (site: Site, round: number): string[] =>
   [site.path(`${name}${round}`)];
+const medium = (site: Site, round: number): string[] =>
+  Array.from({ length: MEDIUM_FILES }, (_, nr) => site.path(`medium${1000 + round}.${100 + nr}`));
 
 const [archived, changed, plain] = [small(0), small(1, OVERWRITES), small(2)];
 const ROWS: Row[] = [
@@ -83,6 +89,7 @@ const ROWS: Row[] = [
 ];
 const RELEASED_ROWS: Row[] = [
   { name: 'Released MiB', count: LARGE_MIB, paths: large('large'), use: readAll },
+  { name: 'Released 512 KiB files', count: MEDIUM_FILES, paths: medium, use: readAll },
   { name: 'Released 4 KiB files', count: FILES, paths: archived, use: readAll },
 ];
 
@@ -93,12 +100,13 @@ async function fill(site: Site, options: string): Promise<void> {
   await site.init('after: 1h');
   site.writeSmallFiles(3 * ROUNDS * FILES);
   for (const round of rounds) {
+    for (const path of medium(site, round)) fs.writeFileSync(path, randomBytes(MEDIUM_BYTES));
     site.writeLargeFile(site.path(`plain${round}`), LARGE_MIB);
     site.writeLargeFile(site.path(`large${round}`), LARGE_MIB);
     site.writeLargeFile(site.path(`random${round}`), RANDOM_MIB);
   }
 
-  const copied = [archived, changed, large('large'), large('random')];
+  const copied = [archived, changed, medium, large('large'), large('random')];
   await site.archive('copy', ...copied.flatMap((paths) => rounds.flatMap((n) => paths(site, n))));
   site.rig.umount();
   site.rig.mount(options);
