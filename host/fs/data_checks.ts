@@ -88,7 +88,7 @@ export interface CheckedFile {
 /** What a READ has to do with its blocks. */
 export interface ReadCheck {
   readonly file: CheckedFile;
-  /** If set, the READ covers exactly this unit, and must pass its bytes to `accepts`. */
+  /** If set, the READ covers exactly this unit, and must pass its bytes to `afterRead`. */
   readonly unit: Unit | null;
 }
 
@@ -122,7 +122,7 @@ export class DataChecks {
 
   /**
    * Returns if online blocks may be read.
-   * @param mayDefer the caller can leave the check of a small unit to `accepts`
+   * @param mayDefer the caller can leave the check of a small unit to `afterRead`
    * @returns null if there is nothing to check @throws Wait, EIO
    */
   beforeRead(op: Op, lock: LockPtr, inode: InodeRec, range: BlockRange, mayDefer: boolean):
@@ -147,14 +147,16 @@ export class DataChecks {
     return { file, unit: null };
   }
 
-  /** Whether a READ may reply with `image`. Otherwise it must be repeated. */
-  accepts({ file, unit }: ReadCheck, image: Uint8Array): boolean {
-    if (unit === null) return true;
-    if (hash('sha256', image.subarray(0, unit.lenBytes)) !== unit.sha256) return false;
+  /** Returns if a READ may reply with `image`. @throws Wait, and its next run checks first */
+  afterRead({ file, unit }: ReadCheck, image: Uint8Array): void {
+    if (unit === null) return;
 
     this.d.counters.add(C.data_checked_blocks, unit.last + 1 - unit.first);
+    if (hash('sha256', image.subarray(0, unit.lenBytes)) !== unit.sha256) {
+      this.noteMismatch(file, unit, true);
+      throw new Wait(Promise.resolve());
+    }
     this.noteGood(file, unit);
-    return true;
   }
 
   /** Returns if a change may keep the file's blocks up to `last`. @throws Wait, EIO */
@@ -185,6 +187,9 @@ export class DataChecks {
 
   /** Call when blocks get other contents under the same data version. */
   forget(ino: number, { first, last }: BlockRange): void {
+    const known = this.knownMismatch(ino, last);
+    if (known !== null && known.first >= first) this.d.mismatches.noteReplaced(ino);
+
     const file = this.files.get(ino);
     if (file === undefined) return;
 
@@ -385,10 +390,13 @@ export class DataChecks {
     return read;
   }
 
-  /** A slow device can take longer than `MISMATCH_MS`, so the earlier one counts at any age. */
-  private noteMismatch(file: CheckedFile, unit: Unit, hasLostLock: boolean): void {
+  /**
+   * A slow device can take longer than `MISMATCH_MS`, so the earlier one counts at any age.
+   * @param isFirst a write may explain it, so it confirms no earlier one
+   */
+  private noteMismatch(file: CheckedFile, unit: Unit, isFirst: boolean): void {
     file.mismatches ??= new Map();
-    const before = hasLostLock ? undefined : file.mismatches.get(unit.first);
+    const before = isFirst ? undefined : file.mismatches.get(unit.first);
     file.mismatches.set(unit.first, { unit, count: 1 + (before?.count ?? 0),
       atMs: this.d.clock.monotonicMs(), isReported: false });
   }

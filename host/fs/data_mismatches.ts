@@ -17,6 +17,7 @@ import type { OpSource } from './vfs.js';
 const FILES_MAX = 1000;
 /** Mismatches of one file within this time get one log line. */
 const BURST_SEC = 60;
+const NO_RECORD = '-';
 const ADVICE = "Run 'scoutfs archive resolve --keep copy PATH' to get the archived data back, or "
   + "use '--keep disk' if the data on the device is right, as after a crash of an earlier release "
   + 'or a rollback. A mount with verify_data=0 reads it as it is';
@@ -68,6 +69,12 @@ export class DataMismatches {
    */
   noteGood(ino: number, record: string): void {
     if (this.files.get(ino)?.record === record) this.files.delete(ino);
+  }
+
+  /** Call when that unit's blocks are replaced. The entry stays, out of date, for `doctor`. */
+  noteReplaced(ino: number): void {
+    const file = this.files.get(ino);
+    if (file !== undefined) this.files.set(ino, { ...file, record: NO_RECORD });
   }
 
   private async log(ino: number, offset: number): Promise<void> {

@@ -203,6 +203,44 @@ t.test('a small file is checked in the read that serves it', async (t) => {
   t.equal(await c.readForLookup(), 'continues');
 });
 
+t.test('a READ that runs again does not deadlock with a release', { timeout: 20_000 }, async (t) => {
+  for (const cause of ['a wrong device read', 'a write']) {
+    let dropPages = (): Promise<void> => Promise.resolve();
+    const m = new FakeMount(
+      { kernel: { dropPages: () => dropPages(), dropAttributes: () => Promise.resolve() } });
+    const a = await Archived.unrecorded(3 * BLOCK, m);
+    await a.file.fallocate(FALLOC_PUNCH_HOLE | FALLOC_KEEP_SIZE, BLOCK, BLOCK);
+    a.part(BLOCK, BLOCK).fill(0);
+    if (cause !== 'a write') await a.record();
+    await a.dropCaches();
+
+    // The kernel's invalidation waits for the pages of a READ, unless the daemon has parked it.
+    let inFlight: Promise<unknown> = Promise.resolve();
+    const isDropping = Promise.withResolvers<null>();
+    dropPages = async () => {
+      isDropping.resolve(null);
+      await inFlight.catch(() => undefined);
+    };
+
+    const read = m.device.read.bind(m.device);
+    let releasing: Promise<unknown> | undefined;
+    m.device.read = async (offset, buf) => {
+      m.device.read = read;
+      await read(offset, buf);
+      if (cause === 'a write') await a.file.write(0, a.part(0, BLOCK));
+      else buf[0] = (buf[0] ?? 0) ^ 1;
+      releasing = a.archive.release(2, 1);
+      await isDropping.promise;
+    };
+
+    const readahead = { fh: 0, offset: 0, size: 3 * BLOCK, direct: false, forWrite: false };
+    const outcome = await errno(m.run((op) =>
+      inFlight = Promise.resolve(m.fs.read(op, m.caller, a.file.ino, readahead))));
+    await releasing;
+    t.equal(outcome, 'EAGAIN', `after ${cause}, it finds the offline block`);
+  }
+});
+
 t.test('the cached contents of a new file prove nothing about the device', async (t) => {
   const m = new FakeMount();
   const a = new Archived(m, await File.make({}, m, 'f'), randomBytes(BLOCK));
@@ -401,6 +439,17 @@ t.test('a repair through another mount ends the errors', async (t) => {
   await a.record({ generation: 2 });
   t.equal(await a.read(0), 'right');
   t.equal(a.m.fs.mismatches.save().length, 1, 'the outdated entry tells doctor of the repair');
+});
+
+t.test('a release ends the report of a mismatch', async (t) => {
+  const a = await Archived.make(100_000);
+  const name = recordName({ version: (await a.archive.stat()).dataVersion, generation: 0 });
+  const records = (): string[] => a.m.fs.mismatches.save().map(({ record }) => record);
+  a.corrupt(0);
+  t.strictSame([await a.read(0), records()], ['EIO', [name]]);
+
+  await a.archive.release(0, 25);
+  t.notOk(records().includes(name));
 });
 
 t.test('a request that a drain has admitted waits for no ledger and no other unit', async (t) => {

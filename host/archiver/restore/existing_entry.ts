@@ -49,10 +49,7 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
   if (dest.o.isReplica !== true && typeOf({ mode: Number(stat.mode) }) === 'directory') {
     throw new Problem('exists', 'exists and is a directory; move it away, or use --to');
   }
-  if (likeness === 'different' && await wouldHideConflict(dest, old, stat, leaf)) {
-    throw new Problem('exists', 'has a conflict, and this version may be corrupt too; '
-      + "'scoutfs archive resolve --keep copy PATH' brings the earlier copy back");
-  }
+  if (likeness === 'different') await protectConflict(dest, old, stat, leaf);
   if (isForeign || (likeness === 'different' && dest.o.overwrite === false)) {
     throw new Problem('exists', dest.o.isReplica === true ? 'exists with other contents'
       : 'exists; use --overwrite to replace it, or --to for another destination');
@@ -64,14 +61,21 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
   return likeness;
 }
 
-/** The new file would be readable and have no conflict, so the earlier copy would expire. */
-async function wouldHideConflict(dest: Destination, old: TreeFile, stat: TreeStat,
-  { inode, contents }: Leaf): Promise<boolean> {
-  if (isRecovery(dest.o) || contents?.conflict == null) return false;
-  if (!hasType(stat.mode, inode)) return false;
+/**
+ * The new file would be readable and have no conflict, so the earlier copy would expire.
+ * @throws Problem
+ */
+async function protectConflict(dest: Destination, old: TreeFile, stat: TreeStat,
+  { inode, contents }: Leaf): Promise<void> {
+  if (isRecovery(dest.o) || contents?.conflict == null) return;
+  if (!dest.isScoutfs || !hasType(stat.mode, inode)) return;
 
   await using existing = await ExistingFile.open(old, stat, dest.isScoutfs);
-  return await existing?.hasConflict() === true;
+  if (await existing?.hasConflict() === false) return;
+
+  const state = existing === null ? 'is leased or unreadable, and may have' : 'has';
+  throw new Problem('exists', `${state} a conflict, which this version would hide; decide with `
+    + "'scoutfs archive resolve --keep SIDE PATH', or use --to for another destination");
 }
 
 export async function compare(dest: Destination, old: TreeFile, stat: TreeStat, leaf: Leaf):

@@ -46,7 +46,14 @@ END`);
 
   rig.archive('run', '--once');
   const restored = rig.archive('restore', rig.file('corrupt'), '--overwrite');
-  t.match([restored.status, restored.err], [1, /resolve .*--keep copy/], 'restore refuses it');
+  t.match([restored.status, restored.err], [1, /resolve .*--keep SIDE/], 'restore refuses it');
+  const leased = rig.sh(`python3 - ${process.execPath} ${programPath('scoutfs')} 2>&1 <<'END'
+import fcntl, os, signal, subprocess, sys
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+fcntl.fcntl(os.open('corrupt', os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+subprocess.run(sys.argv[1:] + ['archive', 'restore', '--overwrite', 'corrupt'])
+END`);
+  t.match(leased, /may have a conflict/, 'also under a lease');
   t.throws(() => fs.readFileSync(rig.file('corrupt')), { code: 'EIO' });
 
   rig.mustArchive('resolve', rig.mnt, '--keep', 'disk');
