@@ -187,9 +187,6 @@ export class DataChecks {
 
   /** Call when blocks get other contents under the same data version. */
   forget(ino: number, { first, last }: BlockRange): void {
-    const known = this.knownMismatch(ino, last);
-    if (known !== null && known.first >= first) this.d.mismatches.noteReplaced(ino);
-
     const file = this.files.get(ino);
     if (file === undefined) return;
 
@@ -199,6 +196,12 @@ export class DataChecks {
     for (const { unit } of file.mismatches?.values() ?? []) {
       if (isTouched(unit)) file.mismatches?.delete(unit.first);
     }
+  }
+
+  /** `forget` for released blocks. */
+  noteReleased(inode: InodeRec, range: BlockRange): void {
+    this.forget(inode.ino, range);
+    if (inode.onlineBlocks === 0) this.d.mismatches.noteReleased(inode.ino);
   }
 
   /** Call after `forget` for staged blocks that the archive manager has checked. */
@@ -328,8 +331,9 @@ export class DataChecks {
     const { op, file, record } = access;
     if (this.isPartlyOffline(access, unit)) {
       // Staging has checked it, but in a conflict only against the side that is in doubt.
-      if (record.keptNr === 0) return;
-      throw errnoError('EIO', 'it has a conflict, and is partly offline; stage or resolve it');
+      const isListed = this.d.mismatches.has(file.ino, record.name, offsetOf(unit));
+      if (record.keptNr === 0 && !isListed) return;
+      throw errnoError('EIO', 'it is in doubt, and partly offline; stage or resolve it');
     }
 
     const mismatch = this.mismatchOf(file, unit);

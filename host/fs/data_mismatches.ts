@@ -10,6 +10,7 @@ import { quotedPath } from '../env/os/path_bytes.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
 import type { DataMismatch } from '../observe/data_mismatches.js';
+import { RELEASED } from '../observe/data_mismatches.js';
 import { pathOf } from './backrefs.js';
 import type { OpSource } from './vfs.js';
 
@@ -17,7 +18,6 @@ import type { OpSource } from './vfs.js';
 const FILES_MAX = 1000;
 /** Mismatches of one file within this time get one log line. */
 const BURST_SEC = 60;
-const NO_RECORD = '-';
 const ADVICE = "Run 'scoutfs archive resolve --keep copy PATH' to get the archived data back, or "
   + "use '--keep disk' if the data on the device is right, as after a crash of an earlier release "
   + 'or a rollback. A mount with verify_data=0 reads it as it is';
@@ -71,10 +71,15 @@ export class DataMismatches {
     if (this.files.get(ino)?.record === record) this.files.delete(ino);
   }
 
-  /** Call when that unit's blocks are replaced. The entry stays, out of date, for `doctor`. */
-  noteReplaced(ino: number): void {
+  has(ino: number, record: string, offset: number): boolean {
     const file = this.files.get(ino);
-    if (file !== undefined) this.files.set(ino, { ...file, record: NO_RECORD });
+    return file?.record === record && file.offset === offset;
+  }
+
+  /** Call when a file has no online blocks left. Its entry stays, out of date, for `doctor`. */
+  noteReleased(ino: number): void {
+    const file = this.files.get(ino);
+    if (file !== undefined) this.files.set(ino, { ...file, record: RELEASED });
   }
 
   private async log(ino: number, offset: number): Promise<void> {

@@ -152,7 +152,7 @@ export class Releases {
     hold.hold(op, false);
     const done = map.remove(lock, inode.ino, inode, first, last, offline, TRUNCATE_BATCH_EXTENTS);
     this.d.blocks.small.forget(inode.ino);
-    this.d.checks?.forget(inode.ino, { first, last });
+    this.d.checks?.noteReleased(inode, { first, last });
     hold.update(lock, inode);
     if (offline) counters.add(C.data_released_blocks, inode.offlineBlocks - offlineBefore);
     if (inode.offlineBlocks < offlineBefore) {

@@ -3,11 +3,12 @@
  *
  * A line is `INO RECORD OFFSET SECONDS`, with the record's xattr, and the start and the time of the
  * latest mismatch. It is out of date once the file is no longer checked against that record.
- * RECORD is `-` once those blocks were released or replaced.
  */
 export const DATA_MISMATCHES_FILE = 'data_mismatches';
 /** The code of the EIO. It is logged once for each file, not for each request. */
 export const DATA_MISMATCH = 'DATA_MISMATCH';
+/** Replaces RECORD when the whole file is released. */
+export const RELEASED = '-';
 
 export interface DataMismatch {
   ino: number;

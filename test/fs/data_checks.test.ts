@@ -214,12 +214,13 @@ t.test('a READ that runs again does not deadlock with a release', { timeout: 20_
     if (cause !== 'a write') await a.record();
     await a.dropCaches();
 
-    // The kernel's invalidation waits for the pages of a READ, unless the daemon has parked it.
-    let inFlight: Promise<unknown> = Promise.resolve();
-    const isDropping = Promise.withResolvers<null>();
+    // The kernel's invalidation waits for the READ's reply. A READ that runs meanwhile is admitted.
+    const [dropping, replied] = [Promise.withResolvers<null>(), Promise.withResolvers<null>()];
+    let duringDrain = false;
     dropPages = async () => {
-      isDropping.resolve(null);
-      await inFlight.catch(() => undefined);
+      duringDrain = true;
+      dropping.resolve(null);
+      await replied.promise;
     };
 
     const read = m.device.read.bind(m.device);
@@ -230,14 +231,15 @@ t.test('a READ that runs again does not deadlock with a release', { timeout: 20_
       if (cause === 'a write') await a.file.write(0, a.part(0, BLOCK));
       else buf[0] = (buf[0] ?? 0) ^ 1;
       releasing = a.archive.release(2, 1);
-      await isDropping.promise;
+      await dropping.promise;
     };
 
     const readahead = { fh: 0, offset: 0, size: 3 * BLOCK, direct: false, forWrite: false };
-    const outcome = await errno(m.run((op) =>
-      inFlight = Promise.resolve(m.fs.read(op, m.caller, a.file.ino, readahead))));
+    const bytes = await m.run((op) =>
+      m.fs.read(Object.assign(op, { duringDrain }), m.caller, a.file.ino, readahead));
+    replied.resolve(null);
     await releasing;
-    t.equal(outcome, 'EAGAIN', `after ${cause}, it finds the offline block`);
+    t.ok(a.bytes.equals(bytes), `after ${cause}`);
   }
 });
 
@@ -441,12 +443,15 @@ t.test('a repair through another mount ends the errors', async (t) => {
   t.equal(a.m.fs.mismatches.save().length, 1, 'the outdated entry tells doctor of the repair');
 });
 
-t.test('a release ends the report of a mismatch', async (t) => {
+t.test('only the release of all blocks ends the report of a mismatch', async (t) => {
   const a = await Archived.make(100_000);
   const name = recordName({ version: (await a.archive.stat()).dataVersion, generation: 0 });
   const records = (): string[] => a.m.fs.mismatches.save().map(({ record }) => record);
-  a.corrupt(0);
+  a.corrupt(10 * BLOCK);
   t.strictSame([await a.read(0), records()], ['EIO', [name]]);
+
+  await a.archive.release(0, 1);
+  t.strictSame([await a.read(10 * BLOCK), records()], ['EIO', [name]]);
 
   await a.archive.release(0, 25);
   t.notOk(records().includes(name));

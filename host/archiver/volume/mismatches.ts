@@ -6,6 +6,7 @@
 import { CONFLICT, decodeConflict, recordIds, recordName, recordToCheck }
   from '../../observe/archive/record.js';
 import type { DataMismatch } from '../../observe/data_mismatches.js';
+import { RELEASED } from '../../observe/data_mismatches.js';
 import { MountedInode, isErrno } from './mounted_inode.js';
 import type { Volume } from './volume.js';
 
@@ -16,6 +17,8 @@ export interface Mismatch extends DataMismatch {
 
 /** @returns null if the file is gone, or no longer checked against that record */
 export async function judgeMismatch(volume: Volume, entry: DataMismatch): Promise<Mismatch | null> {
+  if (entry.record === RELEASED) return null;
+
   try {
     await using file = await volume.open(BigInt(entry.ino));
     if (file?.posix.type !== 'file' || file.posix.nlink === 0) return null;
