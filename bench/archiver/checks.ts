@@ -3,7 +3,8 @@
  *
  * The volumes are filled, archived and mounted again. Each round then uses files of its own on both
  * mounts in turn, so that it meets cold caches and compiled code. The figures are medians over the
- * rounds, and a ratio is that of speeds. Needs root.
+ * rounds, and a ratio is that of speeds. Released files get means, because the agent stages ahead
+ * for later rounds. Needs root.
  */
 import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -45,6 +46,12 @@ interface Row {
   /** The files of a round. */
   paths(site: Site, round: number): string[];
   use(path: string): void;
+}
+
+interface Result {
+  ms: number;
+  cpuMs: number;
+  readBytes: number;
 }
 
 function readAll(path: string): void {
@@ -122,8 +129,14 @@ function deviceBytes({ rig }: Site): number {
   return Number(/^read_bytes: (\d+)/m.exec(io)?.[1]);
 }
 
+function meanOf(results: readonly Result[]): Result {
+  const mean = (key: keyof Result): number =>
+    results.reduce((sum, result) => sum + result[key], 0) / results.length;
+  return { ms: mean('ms'), cpuMs: mean('cpuMs'), readBytes: mean('readBytes') };
+}
+
 async function measure(row: Row, sites: readonly Site[]): Promise<string[]> {
-  const results = sites.map(() => [] as { ms: number; cpuMs: number; readBytes: number }[]);
+  const results = sites.map(() => [] as Result[]);
   for (const round of rounds) {
     for (const site of round % 2 === 0 ? sites : sites.toReversed()) {
       const paths = row.paths(site, round);
@@ -137,9 +150,10 @@ async function measure(row: Row, sites: readonly Site[]): Promise<string[]> {
     }
   }
 
-  const [ours = [], theirs = []] = results;
-  const both = (figure: (result: (typeof ours)[number]) => number): string =>
-    results.map((each) => Number(median(each.map(figure)).toPrecision(3))).join(' / ');
+  const summaries = RELEASED_ROWS.includes(row) ? results.map((each) => [meanOf(each)]) : results;
+  const [ours = [], theirs = []] = summaries;
+  const both = (figure: (result: Result) => number): string =>
+    summaries.map((each) => Number(median(each.map(figure)).toPrecision(3))).join(' / ');
   return [row.name, both(({ ms }) => row.count * 1000 / ms),
     median(ours.map(({ ms }, at) => (theirs[at]?.ms ?? NaN) / ms)).toFixed(2),
     both(({ cpuMs }) => cpuMs * 1000 / row.count), both(({ readBytes }) => readBytes / MIB)];
