@@ -14,6 +14,7 @@ import * as calls from '../env/os/file_calls.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import { exactTimes } from '../env/os/syscalls.js';
 import type { ArgOf } from '../fs/ioctl/table.js';
+import { STAGE_VERIFIED_MAGIC } from '../fs/ioctl/table.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { Descriptor, FIRST_BUFFER_BYTES, failure, grown } from './descriptor.js';
 import type { FileExtent } from './extents.js';
@@ -262,14 +263,19 @@ export class ArchiveFile extends Descriptor {
     return stager.offset - start;
   }
 
-  /** Calls STAGE, repeating after a partial result. Fills holes. @returns the bytes staged */
-  async stagePiece(piece: Uint8Array, r: Omit<DataRange, 'length'>): Promise<number> {
+  /**
+   * Calls STAGE, repeating after a partial result. Fills holes. `verified` is as for `stageInodes`,
+   * and not for upstream's module. @returns the bytes staged
+   */
+  async stagePiece(piece: Uint8Array, r: Omit<DataRange, 'length'> & { verified?: boolean }):
+  Promise<number> {
     let staged = 0;
     do {
       const rest = piece.subarray(staged);
       const { result } = await this.call('STAGE', {
         dataVersion: r.dataVersion, offset: BigInt(r.offset ?? 0) + BigInt(staged),
         length: rest.length, bufPtr: this.addressOf(rest),
+        verified: r.verified === true ? STAGE_VERIFIED_MAGIC : 0,
       }, [rest]).catch((e: unknown) => {
         if (staged === 0) throw e;
         return { result: 0 };

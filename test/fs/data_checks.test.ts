@@ -9,6 +9,7 @@ import { Batches } from '../../host/api/batch.js';
 import { encodeRecord } from '../../host/archiver/state/record.js';
 import { FS_ZONE, XATTR_TYPE } from '../../host/core/constants.js';
 import { OPEN_OFFLINE, O_DIRECT, O_NOATIME } from '../../host/env/arch.js';
+import { STAGE_VERIFIED_MAGIC } from '../../host/fs/ioctl/table.js';
 import type { ReadIn } from '../../host/fs/vfs.js';
 import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, SET_SIZE } from '../../host/fs/vfs.js';
 import { Wait } from '../../host/mount/op.js';
@@ -381,8 +382,10 @@ t.test('staged data is checked, unless the archive manager has just checked it',
   let tempsNr = 0;
   const restage = async (a: Archived, bytes: Buffer, how = 'STAGE'): Promise<void> => {
     await a.archive.release(0, 4);
-    if (how === 'STAGE') {
-      t.equal(await a.archive.stage(0, bytes, {}, { flags: AGENT | O_RDWR }), bytes.length);
+    if (how.endsWith('STAGE')) {
+      const verified = how === 'STAGE' ? 1 : STAGE_VERIFIED_MAGIC;
+      const caller = { flags: AGENT | O_RDWR, uid: how === "a user's STAGE" ? 1000 : 0 };
+      t.equal(await a.archive.stage(0, bytes, { verified }, caller), bytes.length);
     } else if (how.endsWith('batch')) {
       const { dataVersion } = await a.archive.stat();
       const request = { ino: BigInt(a.file.ino), dataVersion, data: bytes };
@@ -400,7 +403,7 @@ t.test('staged data is checked, unless the archive manager has just checked it',
   };
 
   const a = await Archived.make(size);
-  for (const how of ['verified move', 'verified batch']) {
+  for (const how of ['verified move', 'verified batch', 'verified STAGE']) {
     await restage(a, a.bytes, how);
     t.strictSame([await a.read(0), a.readBytes], ['right', BLOCK], how);
   }
@@ -408,7 +411,7 @@ t.test('staged data is checked, unless the archive manager has just checked it',
   a.readBytes = 0;
   t.strictSame([await a.read(0), a.readBytes], ['right', size], 'a day later');
 
-  for (const how of ['STAGE', 'move', 'batch']) {
+  for (const how of ['STAGE', "a user's STAGE", 'move', 'batch']) {
     await restage(a, randomBytes(size), how);
     t.equal(await a.read(0), 'EIO', how);
     await restage(a, a.bytes, how);

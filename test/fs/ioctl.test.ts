@@ -49,7 +49,8 @@ t.test('every ioctl of the vectors', async (t) => {
     t.equal(io.cmd, v.value, name);
     t.equal(io.nr, v.nr, name);
     t.equal(io.arg.size, v.size, `${name}: size`);
-    t.strictSame(ours(io.arg as never), flat(v.struct), `${name}: fields`);
+    const inPadding = name === 'STAGE' ? [['verified', 28, 4]] : [];
+    t.strictSame(ours(io.arg as never), [...flat(v.struct), ...inPadding], `${name}: fields`);
     const input = !v.struct_read_by_fs ? 'none' : v.fuse_in_size > 0 ? 'request' : 'memory';
     t.equal(io.input, input, `${name}: what is read`);
     const output = v.struct_written_by_fs === null ? 'none'

@@ -240,10 +240,11 @@ export class MountedInode implements Inode {
 
   stage(bytes: Uint8Array, offset: number, dataVersion: bigint): Promise<void> {
     return this.with('manage', async (file) => {
+      const verified = this.byNumber !== null;
       // After a partial result, the next call fails with the cause.
       for (let at = 0; at < bytes.length;) {
         const staged =
-          await file.stagePiece(bytes.subarray(at), { dataVersion, offset: offset + at });
+          await file.stagePiece(bytes.subarray(at), { dataVersion, offset: offset + at, verified });
         if (staged === 0) throw errnoError('EIO', `STAGE of inode ${this.ino} made no progress`);
         at += staged;
       }

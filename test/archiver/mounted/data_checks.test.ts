@@ -116,12 +116,13 @@ t.test('staging, and verify_data=0', OPTIONS, async (t) => {
   const rig = await SafetyRig.start(t, ['near']);
   const large = rig.file('large');
   fs.writeFileSync(rig.file('small'), 'the contents');
-  fs.writeFileSync(large, Buffer.alloc(2 * MIB, 'x'));
+  const sizes = { batched: 4096, medium: MIB / 2, large: 2 * MIB };
+  const files = Object.entries(sizes).map(([name, size]) => ({ path: rig.file(name), size }));
+  for (const { path, size } of files) fs.writeFileSync(path, Buffer.alloc(size, 'x'));
   rig.mustArchive('run', '--once');
 
-  rig.mustArchive('release', large);
-  rig.mustArchive('stage', large);
-  t.ok(fs.readFileSync(large).equals(Buffer.alloc(2 * MIB, 'x')));
+  for (const step of ['release', 'stage']) rig.mustArchive(step, ...files.map(({ path }) => path));
+  for (const { path, size } of files) t.ok(fs.readFileSync(path).equals(Buffer.alloc(size, 'x')));
   t.has(JSON.parse(fs.readFileSync(join(rig.control, 'debug/metrics'), 'utf8')),
     { scoutfs_data_checked_bytes_total: 0 }, 'what the manager has staged is not hashed again');
 
