@@ -18,6 +18,8 @@ import type { MountedClients } from './mounted_clients.js';
 export interface ServerOptions {
   /** How long finalizing waits for the other mounts' commits, 100..60000. */
   logMergeWaitTimeoutMs: number;
+  /** Option `server_data_fill_target`; without it, its default. */
+  dataFillTargetBlocks?: number;
   /** Option `meta_reuse`; without it, the default for the kind of device. */
   metaReuse?: number | null;
 }

@@ -1,7 +1,7 @@
 /**
  * Rebalances free data blocks when one mount has none while others have some.
  *
- * Each mount holds up to 4 GiB of free blocks to allocate from, plus the blocks that it has freed
+ * A mount holds up to 4 GiB of free blocks by default, plus the blocks that it has freed
  * since its last commit. On a small or nearly full volume that may be all the free space. So when a
  * GET_LOG_TREES leaves a mount with almost nothing, the other mounts get a commit request. Their
  * gets return the blocks that they have freed, and half of their free blocks go back to the volume

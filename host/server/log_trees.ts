@@ -22,8 +22,10 @@ import { decode, encode } from '../net/messages.js';
 import { asScoutfsError, errnoError, type ScoutfsError } from '../observe/errors.js';
 import { hex16 } from '../util/text.js';
 import { sized, type Hold } from './commit.js';
+import { refillBelowBlocks } from '../disk/data_fill.js';
 import type { ServerContext } from './context.js';
 import { DataShare } from './data_share.js';
+import { FillTargets } from './fill_targets.js';
 import { Finalizer, type Ours } from './finalize.js';
 import {
   allLogTrees, isAbandoned, isFinalized, lastLogTrees, lastLogTreesOfAll, logTreesKey,
@@ -40,15 +42,13 @@ const META_FILL_LO_BLOCKS = 4092;
 const META_FILL_TARGET_BLOCKS = ALLOC_LIST_MAX_BLOCKS;
 /** A nearly full volume provides fewer. With less than this, not even a deletion could run. */
 const META_FILL_LEAST_BLOCKS = 1024;
-/** data_avail is refilled below 1 GiB to 4 GiB. */
-const DATA_FILL_LO_BLOCKS = 262144;
-export const DATA_FILL_TARGET_BLOCKS = 1048576;
 const ZONE_BITMAP_BYTES = 128;
 /** The limit of a request that would exceed COUNTER_MAX: a hundred times what mounts request. */
 const ALLOC_INODES_MAX = 1_048_576n;
 
 export class LogTreesService {
   readonly finalizer: Finalizer;
+  readonly fillTargets: FillTargets;
   /**
    * The mounts that this server is replaying or reclaiming. One that is fenced off the devices can
    * still send a commit, whose blocks are overwritten or freed. Later servers use `isAbandoned`.
@@ -63,6 +63,7 @@ export class LogTreesService {
   /** @param fence called for a mount that an earlier server has begun to reclaim */
   constructor(private readonly s: ServerContext, private readonly fence: (rid: bigint) => void) {
     this.finalizer = new Finalizer(s);
+    this.fillTargets = new FillTargets(s);
     this.share = new DataShare(s, this.finalizer);
   }
 
@@ -170,14 +171,15 @@ export class LogTreesService {
       throw errnoError('ENOSPC', 'too few free metadata blocks for a transaction');
     }
     setListFlags(core, lt.metaAvail, withLow(listFlags(core, lt.metaAvail), commits.metaIsLow));
-    await this.fillData(lt, await this.share.give(lt));
+    const targetBlocks = this.fillTargets.next(lt);
+    await this.fillData(lt, targetBlocks, await this.share.give(lt));
     await this.share.filled(ours);
     setARootFlags(core, lt.dataAvail,
-      aRootTotal(core, lt.dataAvail) < DATA_FILL_LO_BLOCKS ? ALLOC_FLAG_LOW : 0);
+      aRootTotal(core, lt.dataAvail) < refillBelowBlocks(targetBlocks) ? ALLOC_FLAG_LOW : 0);
   }
 
   /** Refills data_avail, from the mount's zones first, and records the zones it has then. */
-  private async fillData(lt: LogTreesRec, mostBlocks: number): Promise<void> {
+  private async fillData(lt: LogTreesRec, targetBlocks: number, mostBlocks: number): Promise<void> {
     const { commits, core } = this.s;
     const { space, sup } = commits;
     const { volopt, totalDataBlocks } = sup.read();
@@ -186,7 +188,7 @@ export class LogTreesService {
     const have = aRootTotal(core, lt.dataAvail);
     const bits = new Rec(core, 2 * ZONE_BITMAP_BYTES);
     try {
-      if (have < DATA_FILL_LO_BLOCKS && mostBlocks > 0 && this.freeDataFits()) {
+      if (have < refillBelowBlocks(targetBlocks) && mostBlocks > 0 && this.freeDataFits()) {
         let zones: ZoneChoice | null = null;
         if (zoneBlocks > 0) {
           const all = allLogTrees(space, sup.logsRoot);
@@ -197,7 +199,7 @@ export class LogTreesService {
           zones = { zoneBlocks, exclusive: bits.ptr, vacant: bits.ptr + ZONE_BITMAP_BYTES };
         }
         await moveExtents(commits, lt.dataAvail, sup.dataAlloc,
-          Math.min(DATA_FILL_TARGET_BLOCKS - have, mostBlocks), zones);
+          Math.min(targetBlocks - have, mostBlocks), zones);
       }
       if (zoneBlocks > 0) {
         await core.runAsync('zones of data_avail', () =>

@@ -11,7 +11,7 @@ import {
 import { decode, encode } from '../net/messages.js';
 import { errnoError } from '../observe/errors.js';
 import type { ServerContext } from './context.js';
-import { DATA_FILL_TARGET_BLOCKS } from './log_trees.js';
+import { fillTargetBlocks } from './fill_targets.js';
 
 const ZONE_BIT = BigInt(VOLOPT_DATA_ALLOC_ZONE_BLOCKS_BIT);
 
@@ -25,7 +25,7 @@ export async function setVolopt(s: ServerContext, payload: Uint8Array): Promise<
   checkBits(setBits);
   return change(s, (opts, totalDataBlocks) => {
     if ((setBits & ZONE_BIT) === 0n) return;
-    if (v < DATA_FILL_TARGET_BLOCKS || v < Math.floor(totalDataBlocks / DATA_ALLOC_MAX_ZONES) ||
+    if (v < fillTargetBlocks(s) || v < Math.floor(totalDataBlocks / DATA_ALLOC_MAX_ZONES) ||
         v > totalDataBlocks) {
       throw errnoError('EINVAL', `data_alloc_zone_blocks ${v} is out of range`);
     }

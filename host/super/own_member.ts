@@ -52,6 +52,7 @@ export class OwnMember {
     // They may have been changed while it started.
     this.optionChanged('quorumHeartbeatTimeoutMs');
     this.optionChanged('logMergeWaitTimeoutMs');
+    this.optionChanged('serverDataFillTargetBlocks');
   }
 
   optionChanged(key: keyof MountOptions): void {
@@ -61,6 +62,9 @@ export class OwnMember {
     }
     if (key === 'logMergeWaitTimeoutMs') {
       this.handle?.setOption('logMergeWaitTimeoutMs', options.logMergeWaitTimeoutMs);
+    }
+    if (key === 'serverDataFillTargetBlocks') {
+      this.handle?.setOption('dataFillTargetBlocks', options.serverDataFillTargetBlocks);
     }
   }
 
@@ -97,6 +101,7 @@ export class OwnMember {
       peerNetworks: vol.options.peerNetworks, clusterKeys: keys?.keys ?? null,
       heartbeatTimeoutMs: vol.options.quorumHeartbeatTimeoutMs,
       logMergeWaitTimeoutMs: vol.options.logMergeWaitTimeoutMs,
+      dataFillTargetBlocks: vol.options.serverDataFillTargetBlocks,
     }, log, {
       fences: (requests) => { files.fences(requests); },
       corrupt: (c) => {

@@ -71,3 +71,14 @@ void t.test('changing options of a mount, and showing them', (tt) => {
     /^data_prealloc_blocks=.*,metadev_path=\/m,noacl,orphan_scan_delay_ms=10000,tcp_keep/);
   tt.end();
 });
+
+void t.test('server_data_fill_target has upstream\'s range', (tt) => {
+  for (const blocks of [262144, 1048576, 67108864]) {
+    tt.match(parseOptions(`acl,server_data_fill_target=${blocks}`),
+      { serverDataFillTargetBlocks: blocks });
+  }
+  for (const blocks of [262143, 67108865]) {
+    tt.throws(() => parseOptions(`server_data_fill_target=${blocks}`), /must be/);
+  }
+  tt.end();
+});

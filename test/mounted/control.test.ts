@@ -71,7 +71,7 @@ function shapes(tt: Test, tree: Tree, rig: Rig): void {
   tt.strictSame(list('mount_options'), [
     'data_prealloc_blocks', 'data_prealloc_contig_only', 'ino_alloc_per_lock', 'lock_idle_count',
     'log_merge_wait_timeout_ms', 'metadev_path', 'orphan_scan_delay_ms',
-    'quorum_heartbeat_timeout_ms', 'quorum_slot_nr']);
+    'quorum_heartbeat_timeout_ms', 'quorum_slot_nr', 'server_data_fill_target']);
   tt.equal(tree.read('mount_options/data_prealloc_blocks'), '2048', 'no line break');
   tt.equal(tree.read('mount_options/quorum_slot_nr'), '0\n', 'but one here');
   tt.equal(tree.read('mount_options/metadev_path'), rig.meta);

@@ -160,3 +160,36 @@ t.test('statfs runs concurrently with commits', async (t) => {
   }
   await ts.server.stop();
 });
+
+t.test('the fill target sets the blocks of a mount, and the smallest zone', async (t) => {
+  const v = await makeVolume();
+  const options = { logMergeWaitTimeoutMs: 100, dataFillTargetBlocks: 262144 };
+  const ts = await startServer(v, { options });
+  await mount(ts, 5n);
+  const { dataAvail } = await new FakeClient(v, 5n).get(ts);
+  t.match(dataAvail, { totalLen: 262144, flags: 0 });
+  const { context, trees } = partsOf(ts);
+  t.equal(await errnoOf(setVolopt(context, volopt(1n, 262143))), 'EINVAL');
+  t.equal(await errnoOf(setVolopt(context, volopt(1n, 262144))), null);
+  await context.commits.transact((tx) => trees.finalizer.reclaimLogTrees(tx, 5n));
+  await ts.server.stop();
+  t.strictSame(await damage(v), [], 'check accepts that zone size');
+});
+
+t.test('a module with the largest fill target does not commit for ever', async (t) => {
+  const neededBlocks = 67108864 / 16;
+  for (const dataBytes of [2 ** 33, 2 ** 37]) {
+    const v = await makeVolume({ dataBytes });
+    const ts = await startServer(v);
+    await mount(ts, 5n);
+    const module = new FakeClient(v, 5n);
+    let isSatisfied = false;
+    for (let commits = 0; commits < 60 && !isSatisfied; commits++) {
+      const { totalLen, flags } = (await module.get(ts)).dataAvail;
+      isSatisfied = totalLen >= neededBlocks || (flags & ALLOC_FLAG_LOW) !== 0;
+      await module.commit(ts);
+    }
+    t.ok(isSatisfied, `${dataBytes} bytes`);
+    await ts.server.stop();
+  }
+});

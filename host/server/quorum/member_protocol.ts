@@ -28,6 +28,8 @@ export interface MemberOptions {
   heartbeatTimeoutMs: number;
   /** `log_merge_wait_timeout_ms` */
   logMergeWaitTimeoutMs: number;
+  /** `server_data_fill_target` */
+  dataFillTargetBlocks?: number;
 }
 
 /** Debug views of the server, by the names of upstream's files; the last two are ours. */

@@ -18,6 +18,7 @@ import { alignedMemory } from '../../env/device.js';
 import { shortDeviceAdvice } from '../../disk/short_device.js';
 import type { Device } from '../../env/device.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { DATA_FILL_BLOCKS } from '../../disk/data_fill.js';
 import { LOCKED_TEXT, removeLock } from '../../disk/lock_mark.js';
 import { SYNC_LOG_MISMATCH } from '../../disk/super.js';
 import { crcOk } from './blocks.js';
@@ -26,8 +27,8 @@ import type { Reporter } from './report.js';
 
 const QCONF_OFFSET = 112;
 const SUPER_OFFSET = SUPER_BLKNO * BLOCK_SM_SIZE;
-/** 4 GiB: a zone is never smaller. */
-const ZONE_BLOCKS_MIN = 1048576;
+/** A zone is never smaller than the leader's `server_data_fill_target`. */
+const ZONE_BLOCKS_MIN = DATA_FILL_BLOCKS.min;
 
 interface SmallBlock {
   bytes: Uint8Array;
