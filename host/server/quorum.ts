@@ -34,6 +34,7 @@ import { Refusals } from '../observe/refusals.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { ElectionPace } from './quorum/election_timeout.js';
 import { KeyMismatches } from './quorum/key_mismatches.js';
+import { LeaderProbe } from './quorum/leader_probe.js';
 import { DEPOSE_PAUSE_MS, OBJECTION_MS, STEADY_MS, reach } from './quorum/leader_reachability.js';
 import { OwnQuorumBlock, VERIFY_MS } from './quorum/own_block.js';
 import { OtherMember } from './quorum/two_member.js';
@@ -60,7 +61,8 @@ const SEND_COUNTERS = [
 /** The server that the agent starts and stops. Both return at once. */
 export interface ServerControl {
   status(): ServerStatus;
-  start(term: number): void;
+  /** `liveLeader`: an earlier leader that has just shown life on the device. */
+  start(term: number, liveLeader: bigint | null): void;
   stop(): void;
   /** Whether a server of this mount has had that earlier leader fenced. */
   hasFenced(rid: bigint): boolean;
@@ -103,6 +105,7 @@ export class Quorum {
   private readonly prevote: PreVote;
   private readonly mismatches: KeyMismatches;
   private readonly pace: ElectionPace;
+  private readonly leaderProbe: LeaderProbe;
   /** The last term for which the other member's block was read after we wrote ours. */
   private otherReadTerm = -1;
   /** The last logged reason for not standing for election. */
@@ -137,6 +140,7 @@ export class Quorum {
     this.prevote = new PreVote(votesNeeded(d.slots.length) - 1, d.slots.length === 1, term,
       liveServer, d.clock.monotonicMs());
     this.mismatches = new KeyMismatches(d.slots);
+    this.leaderProbe = new LeaderProbe(d, () => this.stopping);
     this.traffic = new QuorumTraffic(d.clock);
     this.counters = d.counters ?? new Counters();
     this.refusals = new Refusals(d.log, 'quorum', () => d.clock.monotonicMs());
@@ -297,6 +301,7 @@ export class Quorum {
     if (msg.type === QUORUM_MSG_RESIGNATION) this.prevote.leaderResigned(nowMs);
     if (msg.type !== QUORUM_MSG_HEARTBEAT) return;
     this.heartbeatSlot = msg.from;
+    this.leaderProbe.heartbeatReceived(msg.from);
     this.pace.decided();
     this.prevote.heartbeatReceived(msg.term, nowMs);
   }
@@ -319,6 +324,7 @@ export class Quorum {
     if (nowMs < this.pollAtMs()) return false;
     this.prevote.polled(nowMs, this.isOnline());
     this.other?.polled();
+    this.leaderProbe.heartbeatsMissed();
     const to = d.slots.map((s) => s.nr).filter((nr) => nr !== d.slotNr);
     this.poll(to);
     // Packets get lost, so a candidate also repeats its real vote request.
@@ -529,7 +535,7 @@ export class Quorum {
           this.pace.decided();
           this.counters.inc(C.quorum_elected);
           this.d.log.info(`quorum: elected leader of term ${a.term}, starting the server`);
-          this.d.server.start(a.term);
+          this.d.server.start(a.term, this.leaderProbe.liveLeader);
           break;
         case 'stop-server':
           this.counters.inc(C.quorum_server_shutdown);

@@ -175,12 +175,15 @@ export class Server {
   /** The parts, for tests and debug views. */
   get parts(): Running | null { return this.running; }
 
-  /** Starts serving. @throws why it could not; the server is down then */
-  async start(): Promise<void> {
+  /**
+   * Starts serving. @throws why it could not; the server is down then
+   * @param liveLeader an earlier leader that is given time to stop (quorum/leader_probe.ts)
+   */
+  async start(liveLeader: bigint | null = null): Promise<void> {
     if (this.state !== 'down' || this.stopped !== null) throw errnoError('EBUSY');
     this.setState('starting');
     try {
-      await this.fenceLeaders();
+      await this.fenceLeaders(liveLeader);
       await this.listen();
       await this.load().catch((e: unknown) => {
         this.failedOnBlock(e, true);
@@ -222,9 +225,9 @@ export class Server {
   }
 
   /** Fences earlier leaders, except those that are stopping cleanly and about to record it. */
-  private async fenceLeaders(): Promise<void> {
+  private async fenceLeaders(liveLeader: bigint | null): Promise<void> {
     const { fences, log, counters } = this.deps;
-    this.requestFences(await this.leadersThatStay());
+    this.requestFences(await this.leadersThatStay(liveLeader));
     try {
       await fences.allFenced(QUORUM_FENCE_TO_MS, () => this.stopped !== null, async () => {
         // A block that has become readable may name a leader: request before withdrawing its slot.
@@ -258,14 +261,15 @@ export class Server {
   }
 
   /** The earlier leaders, after waiting a limited time for stopping ones to record their stop. */
-  private async leadersThatStay(): Promise<FenceTarget[]> {
+  private async leadersThatStay(liveLeader: bigint | null): Promise<FenceTarget[]> {
     const { env: { clock }, log } = this.deps;
     const endMs = clock.monotonicMs() + LEAVE_MAX_MS;
     let logged = false;
     for (;;) {
       const all = await readOldLeaders(this.deps);
       this.checkNotStopped();
-      const leaving = all.find((old) => old.isLeaving || this.isJustElected(old));
+      const leaving = all.find((old) =>
+        old.isLeaving || old.rid === liveLeader || this.isJustElected(old));
       if (leaving === undefined || clock.monotonicMs() >= endMs) return all;
       if (!logged) {
         log.info(`server: waiting for ${leaving.cause === undefined
@@ -535,6 +539,7 @@ export class Server {
     services.sizes.reclaim(rid);
     running.holds.release(rid);
     running.known.delete(rid);
+    trees.fillTargets.forget(rid);
     trees.evicted.delete(rid);
   }
 

@@ -25,7 +25,7 @@ import { Server, type ServerDeps } from './server.js';
 
 export interface ServerRun {
   /** Resolves when it is up. Rejects when it could not start; its resources are released then. */
-  start(): Promise<void>;
+  start(liveLeader?: bigint | null): Promise<void>;
   /** Stops it, also while it starts. Resolves when it is down and writes nothing any more. */
   stop(): Promise<void>;
   /** The administrator's agent has fenced a mount, or failed to. */
@@ -119,9 +119,9 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     failed: (error) => { events.failed(error); },
   });
   return {
-    async start() {
+    async start(liveLeader) {
       try {
-        await server.start();
+        await server.start(liveLeader);
       } catch (e) {
         lease.end();
         throw e;

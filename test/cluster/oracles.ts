@@ -14,6 +14,7 @@
  */
 import { LOCK_NULL, NET_CMD_GET_ROOTS } from '../../host/core/constants.js';
 import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../host/core/format.js';
+import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
 import type { Env } from '../../host/env/env.js';
 import type { ClientLock } from '../../host/mount/client_lock.js';
 import { HEADER_BYTES, commandName, readHeader } from '../../host/net/messages.js';
@@ -198,7 +199,9 @@ export class WriterOracle {
     }
     const first = QUORUM_BLKNO * SMALL_BYTES;
     const ofQuorum = io.offset >= first && io.offset < first + QUORUM_BLOCKS * SMALL_BYTES;
-    if (!p.name.endsWith('server') || ofQuorum || done) return;
+    // The election agent shares the server's thread, and probes a silent leader.
+    const ofAgent = ofQuorum || io.offset === PROBE_OFFSET;
+    if (!p.name.endsWith('server') || ofAgent || done) return;
     const term = this.terms.get(p.name);
     if (term === undefined) throw new Error(`${p.name} writes and has not started`);
     this.checks.serverWrites += 1;

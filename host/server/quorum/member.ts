@@ -110,7 +110,7 @@ class ServerRunner implements ServerControl {
     return this.run;
   }
 
-  start(term: number): void {
+  start(term: number, liveLeader: bigint | null): void {
     if (this.now !== 'down') return;
     this.become('starting');
     const run = this.d.makeServer(term, {
@@ -128,7 +128,7 @@ class ServerRunner implements ServerControl {
       },
     });
     this.run = run;
-    run.start().then(
+    run.start(liveLeader).then(
       () => { if (this.run === run && this.now === 'starting') this.become('up'); },
       (e: unknown) => {
         const error = asScoutfsError(e);
