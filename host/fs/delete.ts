@@ -6,7 +6,8 @@
  * maps as fetched under this grant. Extents are removed first, then xattrs, one batch per
  * transaction. The last transaction also removes the symlink target, the index items, the orphan
  * item and the inode item; small files need only that one. A crash may follow any step: the orphan
- * item still exists, and the next attempt, on any mount, starts over.
+ * item still exists, and the next attempt, on any mount, starts over. A revoked lock is returned
+ * between two steps.
  *
  * Attempts have two sources: this mount's own unlinks, when the kernel evicts the inode; and the
  * scan of committed orphan items (`orphan_scan.ts`), for orphans that other mounts left behind.
@@ -112,6 +113,7 @@ export class Deletes {
     try {
       await wait;
       for (;;) {
+        if (op.holdsRevokedLock === true) op.unlockAll();
         this.ops.stopIfPaused?.(op);
         const { result, stop } = await repeat(op, () => this.step(op, ino));
         this.steps += 1;

@@ -188,7 +188,7 @@ export class Dirs {
   /** Creates an inode without a name (O_TMPFILE). @throws Wait, EDQUOT, ENOSPC */
   tmpfile(op: Op, caller: Caller, dirIno: number, mode: number, umask: number,
     mayUseReserve = false): InodeRec {
-    const dirLock = op.lockInode(dirIno, MODE_WRITE);
+    const dirLock = op.lockInode(dirIno, MODE_READ);
     const dir = this.liveDir(dirLock, dirIno);
     const ino = op.allocIno(false);
     const lock = op.lockInode(ino, MODE_WRITE);
@@ -202,13 +202,11 @@ export class Dirs {
     const { hold } = this.cx;
     hold.begin(op);
     hold.declareUpdate(inode, true);
-    hold.declareUpdate(dir, false);
     hold.hold(op, !mayUseReserve);
 
     this.inodes.create(op, lock, inode);
     this.acls.store(lock, acls);
     this.inodes.createOrphan(orphanLock, lock, ino);
-    hold.update(dirLock, dir);
     return inode;
   }
 

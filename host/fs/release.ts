@@ -7,7 +7,8 @@
  *   punch     offline blocks become holes, as if they had never been written
  *
  * All keep the size, times and data version. A stale version is rejected, because the archive copy
- * then differs from the file. Source: data.md 6 and 8, ioctl.md 3.
+ * then differs from the file. None is atomic: a revoked lock is returned between two transactions,
+ * so each of them checks the version again. Source: data.md 6 and 8, ioctl.md 3.
  */
 import { blocksRoundUp } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
@@ -19,15 +20,21 @@ import type { Stop } from './block_map.js';
 import { ignoreStop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
-import type { BlockRange, Exclusive } from './exclusive.js';
+import type { BlockRange, Claim, Exclusive } from './exclusive.js';
 import { ALL_BLOCKS } from './exclusive.js';
-import { BLOCK_MAX, newExt } from './ext.js';
+import { newExt } from './ext.js';
 import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 import { TRUNCATE_BATCH_EXTENTS } from './space.js';
 
 /** Validates the inode at the start and again in each transaction. @throws if it is invalid */
 export type Check = (inode: InodeRec) => void;
+
+interface StepResult {
+  /** The block at which to continue; null at the end. */
+  next: number | null;
+  stop: Stop | null;
+}
 
 export class Releases {
   private readonly e = newExt();
@@ -37,13 +44,15 @@ export class Releases {
 
   /** @throws Wait before anything is changed, and the errors of `check` */
   release(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
-    check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
+    const data = { ...range };
+    const pastEof = { ...ALL_BLOCKS };
     // Drop all pages: while a mapping can write to any page, the whole file must be online.
-    return this.exclusive.run(op, [{ ino, ...ALL_BLOCKS }], async () => {
-      await this.space.finishTruncate(op, ino);
-      await this.remove(op, ino, range, check, true);
-      const rest = await repeat(op, () => this.behindEnd(op, ino));
-      if (rest !== null) await this.remove(op, ino, rest, check, false);
+    return this.inTurns(op, { ino, ...ALL_BLOCKS }, check, async () => {
+      if (!await this.remove(op, ino, data, check, true)) return false;
+      const first = await repeat(op, () => this.firstPastEof(op, ino));
+      if (first === null) return true;
+      pastEof.first = Math.max(pastEof.first, first);
+      return this.remove(op, ino, pastEof, check, false);
     });
   }
 
@@ -69,40 +78,67 @@ export class Releases {
       check(inode);
       if (range.first < blocksRoundUp(inode.size)) throw errnoError('EINVAL');
     };
-    checkPastEof(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-
-    return this.exclusive.run(op, [{ ino, ...range }], async () => {
-      await this.space.finishTruncate(op, ino);
-      await this.remove(op, ino, range, checkPastEof, false);
-    });
+    const rest = { ...range };
+    return this.inTurns(op, { ino, ...range }, checkPastEof,
+      () => this.remove(op, ino, rest, checkPastEof, false));
   }
 
   /** @throws as `release`; EINVAL at an allocated block, after punching everything before it */
   punch(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
-    check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-    return this.exclusive.run(op, [{ ino, ...range }], async () => {
-      await this.space.finishTruncate(op, ino);
-      for (let { first } = range; first <= range.last;) {
-        const { next, stop } = await repeat(op,
-          () => this.punchStep(op, ino, first, range.last, check));
-        await this.space.ready(stop);
-        first = next;
-      }
-    });
+    const rest = { ...range };
+    return this.inTurns(op, { ino, ...range }, check,
+      () => this.advance(op, rest, () => this.punchStep(op, ino, rest.first, rest.last, check)));
   }
 
-  /** The range past EOF, if it has extents and the file has no online blocks left. */
-  private behindEnd(op: Op, ino: number): BlockRange | null {
+  /**
+   * Runs `turn` with exclusive access until it returns true, and returns the locks in between. The
+   * exclusion ends first, because the drain of the lock can wait for an excluded request.
+   * @throws Wait before anything is changed, and the errors of `check`
+   */
+  private inTurns(op: Op, claim: Claim, check: Check, turn: () => Promise<boolean>): Promise<void> {
+    const { ino } = claim;
+    const lockAndCheck = (): void => {
+      check(this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
+    };
+    const work = async (): Promise<boolean> => {
+      await this.space.finishTruncate(op, ino);
+      return turn();
+    };
+    const run = async (): Promise<void> => {
+      while (!await this.exclusive.run(op, [claim], work)) {
+        op.unlockAll();
+        await repeat(op, lockAndCheck);
+      }
+    };
+    lockAndCheck();
+    return run();
+  }
+
+  /**
+   * Runs steps, and moves the start of `rest` past their blocks. A call runs at least one step
+   * unless `rest` is empty. @returns false if it has stopped early, for a revoked lock
+   */
+  private async advance(op: Op, rest: BlockRange, step: () => StepResult): Promise<boolean> {
+    while (rest.first <= rest.last) {
+      const { next, stop } = await repeat(op, step);
+      rest.first = next ?? Infinity;
+      if (next !== null) await this.space.ready(stop);
+      if (rest.first <= rest.last && op.holdsRevokedLock === true) return false;
+    }
+    return true;
+  }
+
+  /** The first block past EOF, if there are extents past EOF and no online blocks are left. */
+  private firstPastEof(op: Op, ino: number): number | null {
     const lock = op.lockInode(ino, MODE_WRITE);
     const { onlineBlocks, size } = this.d.inodes.read(lock, ino);
     const first = blocksRoundUp(size);
     if (onlineBlocks > 0 || size === 0) return null;
-    return this.d.extents.find(lock, ino, first, this.e) ? { first, last: BLOCK_MAX } : null;
+    return this.d.extents.find(lock, ino, first, this.e) ? first : null;
   }
 
   /** Scans and removes in one tick, because `exclusive` does not hold back an fallocate. */
-  private punchStep(op: Op, ino: number, first: number, last: number, check: Check):
-  { next: number; stop: Stop | null } {
+  private punchStep(op: Op, ino: number, first: number, last: number, check: Check): StepResult {
     const lock = op.lockInode(ino, MODE_WRITE);
     const inode = this.d.inodes.read(lock, ino);
     check(inode);
@@ -126,24 +162,19 @@ export class Releases {
     return last + 1;
   }
 
-  /** Uses as many transactions as needed, and at least one, so that `meta_seq` changes. */
-  private async remove(op: Op, ino: number, { first, last }: BlockRange, check: Check,
-    offline: boolean): Promise<void> {
-    for (let from = first; ;) {
-      const { next, stop } = await repeat(op, () => {
-        const lock = op.lockInode(ino, MODE_WRITE);
-        const inode = this.d.inodes.read(lock, ino);
-        check(inode);
-        return this.step(op, lock, inode, from, last, offline);
-      });
-      if (next === null) return;
-      await this.space.ready(stop);
-      from = next;
-    }
+  /** Uses at least one transaction, so that `meta_seq` changes. @returns as `advance` */
+  private remove(op: Op, ino: number, rest: BlockRange, check: Check, offline: boolean):
+  Promise<boolean> {
+    return this.advance(op, rest, () => {
+      const lock = op.lockInode(ino, MODE_WRITE);
+      const inode = this.d.inodes.read(lock, ino);
+      check(inode);
+      return this.step(op, lock, inode, rest.first, rest.last, offline);
+    });
   }
 
   private step(op: Op, lock: LockPtr, inode: InodeRec, first: number, last: number,
-    offline: boolean): { next: number | null; stop: Stop | null } {
+    offline: boolean): StepResult {
     const { map, cx: { hold }, waiters, counters } = this.d;
     map.prefetchRange(lock, inode.ino, first, last, TRUNCATE_BATCH_EXTENTS);
     const offlineBefore = inode.offlineBlocks;

@@ -20,7 +20,8 @@
  * a commit, or nothing: a resolved promise). A `Wait` after `hold` therefore leaves the transaction
  * and keeps the changes (there are none yet when `prepareSrch` throws it); the locks stay held, so
  * the operation as a whole is isolated from other mounts. A rejected `ready` ends the operation
- * with that error.
+ * with that error. Deletion and release need no such isolation, and return a revoked lock between
+ * two transactions.
  *
  * Locks are taken in the order of `inode.md` 1, which `lock` enforces: if a lock is out of order
  * and not immediately available, the operation releases the locks it holds before it waits.
@@ -101,6 +102,8 @@ export type LockMode = 0 | 1 | 2 | 3;
 export interface Op {
   /** Whether it holds any cluster lock. */
   readonly hasLocks?: boolean;
+  /** Whether the server is waiting for a lock that it holds. */
+  readonly holdsRevokedLock?: boolean;
   /** The kernel waits for this operation inside a notification, which may block other requests. */
   readonly duringDrain?: boolean;
   /** Without it, the operation neither yields nor keeps the position of a seek. */
