@@ -488,6 +488,20 @@ t.test('the advice for the corrupt sync log of a fenced mount', async (t) => {
   t.match(text, /has failed, and holds the lock.*is fenced, but not reclaimed.*1 warning in/s);
 });
 
+t.test('invalid messages are reported for 24 hours', async (t) => {
+  const facts = factsOf(t.testdir(), { control: { 'counters/quorum_recv_invalid': '1\n' } });
+  const mounts = facts.mounts.map((m) => ({ ...m, logPath: 'log' }));
+  const text =
+    '2027-01-02T00:00:00.000Z warn f.000000.r.000000 quorum: refused from 10.0.0.9:1: x\n';
+  const warns = (logs: Facts['logs']): boolean =>
+    examine({ ...facts, mounts, logs }).some((f) => f.check === 'peers' && f.level === 'warning');
+  const since = (time: string): Facts['logs'] =>
+    [{ path: 'log', sizeBytes: 0, text, lines: problemLines(text, time) }];
+  t.ok(warns(since('2027-01-01T00:00:00.000Z')));
+  t.notOk(warns(since('2027-01-03T00:00:00.000Z')));
+  t.ok(warns([]), 'without a log, the time is unknown');
+});
+
 t.test('a logged data mismatch is reported unless its mount still lists it', async (t) => {
   const control = { data_mismatches: '5 scoutfs.hide.arc.1 0 1\n' };
   const facts = factsOf(t.testdir(), { control });

@@ -241,15 +241,25 @@ const merges: Check = {
   }),
 };
 
+/** The counters never decrease, so the log supplies the time. Without it, the answer is yes. */
+function mayHaveRefusedLately({ logs }: Facts, m: MountFacts): boolean {
+  const log = logs.find(({ path }) => path === m.logPath);
+  if (log === undefined || m.files?.get('log_level')?.trim() === 'error') return true;
+  return log.lines.some(({ text }) =>
+    text.startsWith(`${m.mount.ident} `) && text.includes(': refused from '));
+}
+
 const peers: Check = {
   name: 'peers',
-  okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no invalid messages received' : '',
+  okText: (f) => f.mounts.some((m) => m.files !== null)
+    ? 'no invalid messages in the last 24 hours' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const nr = counterOf(m, 'net_recv_invalid_message') + counterOf(m, 'quorum_recv_invalid');
-    return nr === 0 ? [] : [warning('invalid_messages', m.mount.mountPoint,
+    if (nr === 0 || !mayHaveRefusedLately(f, m)) return [];
+    return [warning('invalid_messages', m.mount.mountPoint,
       `rejected ${nr} invalid messages: another program is sending to its port`,
       'see the log for the source addresses; restrict ' +
-      'peers with peer_networks=ADDRESS/BITS')];
+      'peers with peer_networks=ADDRESS/BITS; this warning ends 24 hours after the last one')];
   }),
 };
 
