@@ -1,19 +1,18 @@
 /**
- * A mount that returns a lock writes the dirty pages of a mapping about as fast as msync(2) does.
+ * A mount that returns a lock writes the dirty pages of a mapping in large requests, not one by one.
  */
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import * as c from '../lib/syscalls.js';
+import type { Case } from './kit.js';
 import { putFile, runShape } from './kit.js';
 
 const BYTES = 96 * 2 ** 20;
-const MS_SYNC = 4;
-/** For the start of a process, and a commit. */
-const SLACK_MS = 1000;
+const PAGES = BYTES / 4096;
 
-function elapsedMs(call: () => unknown): number {
-  const startMs = performance.now();
-  call();
-  return performance.now() - startMs;
+/** The daemon reads each request with one system call. */
+function readCalls(x: Case): number {
+  const io = readFileSync(`/proc/${x.cluster.node(0).pid}/io`, 'utf8');
+  return Number(/^syscr: (\d+)/m.exec(io)?.[1]);
 }
 
 runShape('dirty-mapping', { members: 1, clients: 1 }, {
@@ -23,13 +22,13 @@ runShape('dirty-mapping', { members: 1, clients: 1 }, {
     const fd = c.ok(c.open(x.p(0, 'array'), c.O.RDWR));
     const at = c.mmap(fd, BYTES, c.PROT.READ | c.PROT.WRITE, c.MAP.SHARED);
     if (typeof at === 'string') throw new Error(`mmap: ${at}`);
-    c.poke(at, Buffer.alloc(BYTES, 1));
-    const syncMs = elapsedMs(() => c.ok(c.msync(at, BYTES, MS_SYNC)));
 
     const data = Buffer.alloc(BYTES, 2);
     c.poke(at, data);
-    const statMs = elapsedMs(() => statSync(x.p(1, 'notes')));
-    x.t.ok(statMs < 3 * syncMs + SLACK_MS, `stat took ${statMs} ms, and msync ${syncMs} ms`);
+    const before = readCalls(x);
+    statSync(x.p(1, 'notes'));
+    const calls = readCalls(x) - before;
+    x.t.ok(calls < PAGES / 4, `${PAGES} pages took ${calls} calls`);
     x.t.ok(readFileSync(x.p(1, 'array')).equals(data));
     c.munmap(at, BYTES);
     c.close(fd);
