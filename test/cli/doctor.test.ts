@@ -499,6 +499,10 @@ t.test('invalid messages are reported for 24 hours', async (t) => {
     [{ path: 'log', sizeBytes: 0, text, lines: problemLines(text, time) }];
   t.ok(warns(since('2027-01-01T00:00:00.000Z')));
   t.notOk(warns(since('2027-01-03T00:00:00.000Z')));
+  const tailOf = (tail: string): Facts['logs'] =>
+    [{ path: 'log', sizeBytes: GIB, text: tail, lines: [] }];
+  t.ok(warns(tailOf('2027-01-15T07:00:00.000Z info x\n')), 'the tail is shorter than a day');
+  t.notOk(warns(tailOf(text)));
   t.ok(warns([]), 'without a log, the time is unknown');
 });
 

@@ -11,6 +11,7 @@ import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptio
 import { DATA_MISMATCHES_FILE, parseDataMismatches } from '../../observe/data_mismatches.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
 import { bytesText, counted, hex16 } from '../../util/text.js';
+import { timeText } from '../../env/clock.js';
 import { fieldsOf } from '../cluster_view.js';
 import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT } from '../../disk/sync_log/read.js';
 import { hasPassedSince } from './fence_devices.js';
@@ -242,9 +243,16 @@ const merges: Check = {
 };
 
 /** The counters never decrease, so the log supplies the time. Without it, the answer is yes. */
-function mayHaveRefusedLately({ logs }: Facts, m: MountFacts): boolean {
+function mayHaveRefusedLately({ logs, nowSec }: Facts, m: MountFacts): boolean {
   const log = logs.find(({ path }) => path === m.logPath);
   if (log === undefined || m.files?.get('log_level')?.trim() === 'error') return true;
+
+  const isPartlyRead = log.sizeBytes > Buffer.byteLength(log.text);
+  const firstTime = /^\d{4}-\S+Z(?= )/m.exec(log.text)?.[0];
+  const dayAgo = timeText({ sec: nowSec - DAY_SEC, nsec: 0 }).replace(' ', 'T');
+  const coversDay = firstTime !== undefined && firstTime <= dayAgo;
+  if (isPartlyRead && !coversDay) return true;
+
   return log.lines.some(({ text }) =>
     text.startsWith(`${m.mount.ident} `) && text.includes(': refused from '));
 }
