@@ -206,6 +206,9 @@ export class DataChecks {
 
   /** Call after `forget` for staged blocks that the archive manager has checked. */
   noteVerified(inode: InodeRec, range: BlockRange): void {
+    // The first block of a listed unit stands for all of it.
+    if (this.d.mismatches.recordOf(inode.ino) !== null) return;
+
     // In a conflict, the agent stages the side that is in doubt.
     const file = this.fileOf(inode);
     if (file.record === null || file.record.keptNr === 0) this.noteGood(file, range);
@@ -331,7 +334,7 @@ export class DataChecks {
     const { op, file, record } = access;
     if (this.isPartlyOffline(access, unit)) {
       // Staging has checked it, but in a conflict only against the side that is in doubt.
-      const isListed = this.d.mismatches.has(file.ino, record.name, offsetOf(unit));
+      const isListed = this.d.mismatches.recordOf(file.ino) === record.name;
       if (record.keptNr === 0 && !isListed) return;
       throw errnoError('EIO', 'it is in doubt, and partly offline; stage or resolve it');
     }
@@ -399,6 +402,7 @@ export class DataChecks {
    * @param isFirst a write may explain it, so it confirms no earlier one
    */
   private noteMismatch(file: CheckedFile, unit: Unit, isFirst: boolean): void {
+    file.good.delete(unit.first, unit.last + 1);
     file.mismatches ??= new Map();
     const before = isFirst ? undefined : file.mismatches.get(unit.first);
     file.mismatches.set(unit.first, { unit, count: 1 + (before?.count ?? 0),

@@ -71,9 +71,10 @@ export class DataMismatches {
     if (this.files.get(ino)?.record === record) this.files.delete(ino);
   }
 
-  has(ino: number, record: string, offset: number): boolean {
-    const file = this.files.get(ino);
-    return file?.record === record && file.offset === offset;
+  /** The record that a file has differed from; null if it is not listed, or was released. */
+  recordOf(ino: number): string | null {
+    const record = this.files.get(ino)?.record ?? RELEASED;
+    return record === RELEASED ? null : record;
   }
 
   /** Call when a file has no online blocks left. Its entry stays, out of date, for `doctor`. */

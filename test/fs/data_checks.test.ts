@@ -456,8 +456,21 @@ t.test('only the release of all blocks ends the report of a mismatch', async (t)
   await a.archive.release(0, 1);
   t.strictSame([await a.read(10 * BLOCK), records()], ['EIO', [name]]);
 
+  await a.archive.stage(0, a.part(0, BLOCK), { verified: STAGE_VERIFIED_MAGIC });
+  t.strictSame([await a.read(0), records()], ['EIO', [name]], 'a good block clears no unit');
+
   await a.archive.release(0, 25);
   t.notOk(records().includes(name));
+});
+
+t.test('no partly released unit of a corrupt file is served', async (t) => {
+  const a = await Archived.make(2 * PIECE + 100);
+  for (const at of [0, PIECE]) {
+    a.corrupt(at);
+    t.equal(await a.read(at), 'EIO');
+  }
+  await a.archive.release(PIECE / BLOCK + 1, 1);
+  t.equal(await a.read(PIECE), 'EIO');
 });
 
 t.test('a request that a drain has admitted waits for no ledger and no other unit', async (t) => {
