@@ -283,6 +283,27 @@ void t.test('hundreds of inputs use the memory of one window', async (tt) => {
   tt.ok(want.size > 400);
 });
 
+void t.test('the leaves of scattered changes are read together', async (tt) => {
+  const s = stress();
+  const treeOf = (numbers: number[], seq: number): Tree => new Map(numbers.map((n) =>
+    [bytesHex(key(n)), { key: key(n), seq, flags: 0, val: new Uint8Array(800).fill(seq) }]));
+  const old = treeOf(Array.from({ length: 2000 }, (_, n) => n), 1);
+  const changes = treeOf(Array.from({ length: 20 }, (_, n) => 100 * n), 2);
+  const [dst, input] = [await build(s, old), await build(s, changes)];
+  await commitSpace(s);
+  s.core.x.blockEvictAll();
+
+  const read = s.dev.read.bind(s.dev);
+  let [inFlight, mostInFlight] = [0, 0];
+  s.dev.read = (offset, buf) => {
+    mostInFlight = Math.max(mostInFlight, ++inFlight);
+    return read(offset, buf).finally(() => { inFlight--; });
+  };
+  const want = await mergeAll(s, dst, old, [input], [changes], {});
+  tt.ok(mostInFlight >= changes.size, `${mostInFlight} reads at once`);
+  compare(s, dst, want, 'in the end');
+});
+
 void t.test('a delta of the wrong length is EIO and the next job is not disturbed', async (tt) => {
   const s = stress();
   const bad = await build(s, new Map([['a', { key: totlKey(1), seq: 5, flags: 0,
