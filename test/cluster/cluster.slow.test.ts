@@ -91,6 +91,11 @@ t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async
     note(await Cluster.run(seed, { sharing: true, restarts, volume: { syncLog } }),
       `--sharing${restarts ? ' --restarts' : ''}${syncLog ? ' --sync-log' : ''}`);
   }
+  for (const seed of fractionOf(SEEDS, 0.25)) {
+    const noReadsInPlace = seed % 2 === 1;
+    note(await Cluster.run(seed, { fewLocks: true, restarts: true, noReadsInPlace }),
+      `--few-locks --restarts${noReadsInPlace ? ' --no-reads-in-place' : ''}`);
+  }
   if (!isFirstRange()) return;
 
   const last = SEEDS.at(-1) ?? 0;

@@ -35,6 +35,8 @@ import type { Checks } from './oracles.js';
 import { LockOracle, WriterOracle, locksOf, noChecks } from './oracles.js';
 import { Restarts } from './restarts.js';
 import { Sharers } from './sharers.js';
+import type { Variants } from './variants.js';
+import { FEW_LOCKS_OPTION, applyVariants } from './variants.js';
 import { Worker } from './work.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
@@ -59,7 +61,7 @@ const UNMOUNT_LIMIT_MS = 120_000;
 const META_BYTES = 64 * 2 ** 30;
 const DATA_BYTES = 64 * 2 ** 30;
 
-export interface RunOptions {
+export interface RunOptions extends Variants {
   /** mount options that all mounts get, in addition to those from the seed */
   options?: string;
   /** operations of each caller */
@@ -160,6 +162,7 @@ export class Cluster {
 
   /** Runs one seed from its beginning to its end. */
   static async run(seed: number, opts: RunOptions = {}): Promise<RunResult> {
+    using _variants = applyVariants(opts);
     installMemoryPool();
     try {
       return await Cluster.runSeed(seed, opts);
@@ -181,6 +184,7 @@ export class Cluster {
     cluster.options = `quorum_heartbeat_timeout_ms=${2000 + world.below(4) * 1000
     },tcp_keepalive_timeout_ms=${3001 + world.below(3) * 4000},orphan_scan_delay_ms=${
       1000 + world.below(5000)},${opts.options ?? ''}`;
+    if (opts.fewLocks === true) cluster.options = `${FEW_LOCKS_OPTION},${cluster.options}`;
     for (let nr = 1; nr <= mounts; nr++) {
       cluster.members.push(new Member(nr, nr <= slots ? nr - 1 : null));
     }

@@ -24,7 +24,7 @@ const REPLAY_SEEDS = 3;
 const HOW_SHOWN = 100;
 const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose] [--restarts]
            [--operations N] [--fault-ms N] [--calm] [--fsyncs | --sharing]
-           [--sync-log | --sync-log-data]
+           [--sync-log | --sync-log-data] [--few-locks] [--no-reads-in-place]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
 interface Args {
@@ -60,6 +60,8 @@ function parse(argv: string[]): Args {
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
       case '--restarts': a.opts.restarts = true; break;
+      case '--few-locks': a.opts.fewLocks = true; break;
+      case '--no-reads-in-place': a.opts.noReadsInPlace = true; break;
       case '--sharing': a.opts.sharing = true; break;
       case '--fsyncs': a.opts.fsyncs = true; break;
       case '--sync-log-data': a.opts.volume = { syncLog: true, logsData: true }; break;

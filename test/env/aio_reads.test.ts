@@ -8,7 +8,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Device } from '../../host/env/device.js';
-import { alignedMemory, openDevice } from '../../host/env/device.js';
+import { alignedMemory, openDevice, readInPlace } from '../../host/env/device.js';
 import { loopReads } from '../../host/env/device/aio_reads.js';
 import { FaultyDevices } from '../lib/faulty_device.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
@@ -67,6 +67,20 @@ void t.test('reads return the device contents', { skip }, async (tt) => {
   const buf = alignedMemory(2 * UNIT);
   await tt.rejects(device.read((UNITS - 1) * UNIT, buf), { code: 'DEVICE_SHORT_IO' }, 'across the end');
   await tt.rejects(device.read(UNITS * UNIT, buf), { code: 'DEVICE_SHORT_IO' }, 'past EOF');
+
+  // Every tenth read has another one in flight, whose completion it must not take for its own.
+  const other = alignedMemory(UNIT);
+  for (let i = 0; i < MANY; i++) {
+    const beside = i % 10 === 0 ? device.read((i + 1) * UNIT, other) : null;
+    const read = readInPlace(device, i * UNIT, buf);
+    if (read !== null) await read;
+    if (numberOf(buf, 1) !== i + 1) wrong.push(i);
+    await beside;
+    if (beside !== null && numberOf(other, 0) !== i + 1) wrong.push(i);
+  }
+  tt.strictSame(wrong, [], 'in place');
+  await tt.rejects(async () => readInPlace(device, (UNITS - 1) * UNIT, buf),
+    { code: 'DEVICE_SHORT_IO' }, 'in place, across the end');
 });
 
 void t.test('a device that fails, and one that hangs', { skip }, async (tt) => {

@@ -43,6 +43,7 @@ class Holder {
       this.isCommitting = false;
     },
     drain: () => this.drained, dropQuotaRules: nothing, idleCount: () => 100, failed: nothing,
+    evictUnused: () => null,
   });
   readonly watch = new DrainWatch({
     clock: this.clock, locks: this.locks, timeoutMs: TIMEOUT_MS,

@@ -70,6 +70,7 @@ function nameOf(key: Lock['key']): string {
 class Mount {
   effects: Effect[] = [];
   idleCount = 10_000;
+  evicted: Promise<void> | null = null;
   transSeq = 50;
   commitMs = 12;
   holdCommit = false;
@@ -119,7 +120,7 @@ class Mount {
       if (this.holdDrain) await new Promise<void>((resolve) => { this.finishDrain = resolve; });
     },
     dropQuotaRules: () => { this.effects.push({ local: 'drop quota rules' }); },
-    idleCount: () => this.idleCount,
+    idleCount: () => this.idleCount, evictUnused: () => this.evicted,
     failed: () => undefined,
   });
   private readonly names = new Map<string, string>();
@@ -348,6 +349,39 @@ t.test('a failed send changes no state', async (t) => {
   m.failSend = true;
   m.idleCount = 0;
   t.ok(m.locks.tryLock(LockKind.inode, 1024, 1), 'the idle lock that could not be released serves');
+});
+
+t.test('idle locks are released in batches, whatever is stuck', async (t) => {
+  const m = new Mount();
+  let groups = 0;
+  const use = async (nr: number): Promise<void> => {
+    for (const end = groups + nr; groups < end; groups++) {
+      m.acquire(1, `ino_group ${groups}`, 1);
+      m.grant(`ino_group ${groups}`, 0, 1, 0);
+      await settle();
+      m.release(1);
+    }
+  };
+  const released = (): unknown[] =>
+    m.effects.filter((e) => e['send'] === 'request' && e['new'] === MODES[0]).map((e) => e['lock']);
+
+  m.idleCount = 200;
+  const pruned = Promise.withResolvers<undefined>();
+  m.evicted = pruned.promise;
+  await use(202);
+  t.strictSame(released(), [], 'the kernel forgets their inodes first');
+  pruned.resolve(undefined);
+  await settle();
+  t.strictSame(released(), Array.from({ length: 64 }, (_, nr) => `ino_group ${nr}`));
+
+  // The server never answers those releases, and the kernel never ends the next PRUNE.
+  m.evicted = new Promise(() => undefined);
+  await use(60);
+  await m.clock.advance(1000);
+  t.equal(released().length, 64, 'pending releases count as done');
+  await use(4);
+  await m.clock.advance(1000);
+  t.equal(released().length, 128);
 });
 
 t.test('protocol violations and double unlocks are errors', async (t) => {

@@ -76,6 +76,7 @@ class Node {
       transSeq: () => this.transSeq, commit: () => this.commitOnce(),
       drain: async () => { await settle(2); }, dropQuotaRules: () => undefined,
       idleCount: () => 100, failed: () => undefined,
+      evictUnused: () => null,
     });
     this.client = new Client({
       clock: w.clock, net: env.net, log: silentLog, silenceTimeoutMs: 24_000,

@@ -91,6 +91,7 @@ class Cluster {
       drain: async () => { await settle(2); },
       dropQuotaRules: () => undefined,
       idleCount: () => 2,
+      evictUnused: () => null,
       failed: (e) => { this.faults.push(e.message); },
     });
   }
