@@ -34,7 +34,7 @@ import { WeightedCache } from '../util/weighted_cache.js';
 import type { CurrentRecord, CurrentRecords } from './current_records.js';
 import type { DataMismatches } from './data_mismatches.js';
 import type { BlockRange } from './exclusive.js';
-import { BLOCK_BYTES, BLOCK_MAX } from './ext.js';
+import { BLOCK_BYTES } from './ext.js';
 import type { InodeRec } from './inode_item.js';
 import type { LedgerPieces } from './ledger_pieces.js';
 import type { ReadMap } from './read_map.js';
@@ -137,10 +137,8 @@ export class DataChecks {
     if (unit !== null) return { file, unit };
 
     if (!this.require(access, range)) this.d.counters.inc(C.data_unchecked_reads);
-    const known = this.knownMismatch(inode.ino, BLOCK_MAX);
-    if (known !== null && file.good.firstAbsent(known.first) > known.last) {
-      this.d.mismatches.noteGood(inode.ino, access.record.name);
-    }
+    this.d.mismatches.removeGood(inode.ino, access.record.name,
+      (offset) => file.good.firstAbsent(offset / BLOCK_BYTES) > offset / BLOCK_BYTES);
 
     const read = readAt(file, range.last);
     if (read?.state === 'kept' && leadsOn(read, range)) this.startAhead(access, read.unit);
@@ -164,10 +162,12 @@ export class DataChecks {
     // A drain would wait for the whole file.
     if (op.duringDrain === true) return;
 
-    const range = inode.size <= CHANGED_FILE_BYTES_MAX ? { first: 0, last }
-      : this.knownMismatch(inode.ino, last);
-    const access = range && this.accessOf(op, lock, inode, false);
-    if (range !== null && access !== null) this.require(access, range);
+    const ranges = inode.size <= CHANGED_FILE_BYTES_MAX ? [{ first: 0, last }]
+      : this.knownMismatches(inode.ino, last);
+    const access = ranges.length === 0 ? null : this.accessOf(op, lock, inode, false);
+    if (access === null) return;
+
+    for (const range of ranges) this.require(access, range);
   }
 
   /** Fills `image` with blocks that were just checked. @returns false unless all are in memory */
@@ -224,8 +224,7 @@ export class DataChecks {
     if (file?.record !== null || !this.isCurrent(file, inode)) return false;
     if (file.good.firstAbsent(first) <= last) return false;
 
-    const isListed = this.d.mismatches.offsetOf(inode.ino) !== undefined;
-    return !isListed && !this.d.records.hasConflict(lock, inode.ino);
+    return !this.d.mismatches.has(inode.ino) && !this.d.records.hasConflict(lock, inode.ino);
   }
 
   /**
@@ -235,7 +234,7 @@ export class DataChecks {
   private smallUnitOf(access: Access, { first, last }: BlockRange): Unit | null {
     const { file, record } = access;
     if (file.good.firstAbsent(first) > last || file.mismatches !== null) return null;
-    if (this.d.mismatches.offsetOf(file.ino) !== undefined) return null;
+    if (this.d.mismatches.has(file.ino)) return null;
 
     const segment = segmentFrom(record, first);
     if (segment === undefined || segment.length > REPLY_HASH_BYTES_MAX) return null;
@@ -245,9 +244,9 @@ export class DataChecks {
   }
 
   /** A change would end the report, and the corruption would be archived without a conflict. */
-  private knownMismatch(ino: number, last: number): BlockRange | null {
-    const block = (this.d.mismatches.offsetOf(ino) ?? Infinity) / BLOCK_BYTES;
-    return block <= last ? { first: block, last: block } : null;
+  private knownMismatches(ino: number, last: number): BlockRange[] {
+    const blocks = this.d.mismatches.offsetsOf(ino).map((offset) => offset / BLOCK_BYTES);
+    return blocks.filter((block) => block <= last).map((block) => ({ first: block, last: block }));
   }
 
   /** @throws Wait */

@@ -16,6 +16,8 @@ import type { OpSource } from './vfs.js';
 
 /** Beyond this, the file with the oldest mismatch is only in the log. */
 const FILES_MAX = 1000;
+/** Of one file. Further units fail too, but do not keep it listed. */
+const OTHER_UNITS_MAX = 1000;
 /** Mismatches of one file within this time get one log line. */
 const BURST_SEC = 60;
 const ADVICE = "Run 'scoutfs archive resolve --keep copy PATH' to get the archived data back, or "
@@ -30,17 +32,22 @@ export interface DataMismatchesDeps {
   logError(text: string): void;
 }
 
+interface Listed extends DataMismatch {
+  /** The starts of the file's further units that have differed from that record. */
+  otherOffsets: number[];
+}
+
 export class DataMismatches {
   /** In the order of their latest mismatch. */
-  private readonly files = new Map<number, DataMismatch>();
+  private readonly files = new Map<number, Listed>();
 
   constructor(private readonly d: DataMismatchesDeps) {}
 
-  save(): DataMismatch[] {
+  save(): Listed[] {
     return [...this.files.values()];
   }
 
-  restore(files: readonly DataMismatch[]): void {
+  restore(files: readonly Listed[]): void {
     for (const file of files) this.files.set(file.ino, file);
   }
 
@@ -49,26 +56,41 @@ export class DataMismatches {
 
     const atSec = this.d.clock.now().sec;
     const before = this.files.get(ino);
-    if (before?.record === record && Math.abs(atSec - before.atSec) < BURST_SEC) return;
-
+    const known = before?.record === record ? this.offsetsOf(ino) : [];
+    const otherOffsets = known.filter((each) => each !== offset).slice(0, OTHER_UNITS_MAX);
     this.files.delete(ino);
-    this.files.set(ino, { ino, record, offset, atSec });
+    if (before?.record === record && Math.abs(atSec - before.atSec) < BURST_SEC) {
+      this.files.set(ino, { ...before, offset, otherOffsets });
+      return;
+    }
+
+    this.files.set(ino, { ino, record, offset, atSec, otherOffsets });
     const [oldest = ino] = this.files.keys();
     if (this.files.size > FILES_MAX) this.files.delete(oldest);
     void this.log(ino, offset);
   }
 
-  /** The start of a unit that has differed, under this record or an earlier one. */
-  offsetOf(ino: number): number | undefined {
-    return this.files.get(ino)?.offset;
+  /** The starts of the units that have differed, under this record or an earlier one. */
+  offsetsOf(ino: number): number[] {
+    const file = this.files.get(ino);
+    return file === undefined ? [] : [file.offset, ...file.otherOffsets];
+  }
+
+  has(ino: number): boolean {
+    return this.files.has(ino);
   }
 
   /**
-   * Call when that unit is good again, as after a transient fault. An entry of another record
+   * Removes the units that are good again, as after a transient fault. An entry of another record
    * stays, because it shows `doctor` that the logged mismatch was resolved.
    */
-  noteGood(ino: number, record: string): void {
-    if (this.files.get(ino)?.record === record) this.files.delete(ino);
+  removeGood(ino: number, record: string, isGood: (offset: number) => boolean): void {
+    const file = this.files.get(ino);
+    if (file?.record !== record) return;
+
+    const [offset, ...otherOffsets] = this.offsetsOf(ino).filter((each) => !isGood(each));
+    if (offset === undefined) this.files.delete(ino);
+    else this.files.set(ino, { ...file, offset, otherOffsets });
   }
 
   /** The record that a file has differed from; null if it is not listed, or was released. */

@@ -469,6 +469,11 @@ t.test('no partly released unit of a corrupt file is served', async (t) => {
     a.corrupt(at);
     t.equal(await a.read(at), 'EIO');
   }
+  await a.archive.release(0, 1);
+  await a.archive.stage(0, a.part(0, BLOCK));
+  t.equal(await a.read(0), 'right');
+  t.match(a.m.fs.mismatches.save(), [{ offset: PIECE }], 'the other unit stays listed');
+
   await a.archive.release(PIECE / BLOCK + 1, 1);
   t.equal(await a.read(PIECE), 'EIO');
 });
