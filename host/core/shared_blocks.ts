@@ -108,6 +108,10 @@ export class SharedBlockDevice extends WatchedDevice {
     return this;
   }
 
+  override readInPlace(offset: number, buf: Uint8Array): Promise<void> {
+    return this.read(offset, buf);
+  }
+
   override flush(): Promise<void> {
     const { terms } = this.window;
     const term = Atomics.load(terms, FLUSH_TERM);

@@ -24,7 +24,7 @@ export interface PressureDeps {
   /** the option `lock_idle_count` */
   idleCount(): number;
   /** Makes the kernel forget the unused inodes of these locks. @returns null if it has none */
-  evictUnused(locks: readonly ClientLock[]): Promise<void> | null;
+  evictUnused(locks: readonly ClientLock[]): Promise<unknown> | null;
 }
 
 export class LockPressure {
@@ -52,7 +52,7 @@ export class LockPressure {
     else void this.releaseAfter(evicted, batchNr);
   }
 
-  private async releaseAfter(evicted: Promise<void>, batchNr: number): Promise<void> {
+  private async releaseAfter(evicted: Promise<unknown>, batchNr: number): Promise<void> {
     this.isEvicting = true;
     await withTimeout(this.deps.clock, EVICT_MAX_MS, evicted.catch(() => undefined));
     this.isEvicting = false;

@@ -162,12 +162,13 @@ export class Cluster {
 
   /** Runs one seed from its beginning to its end. */
   static async run(seed: number, opts: RunOptions = {}): Promise<RunResult> {
-    using _variants = applyVariants(opts);
+    const variants = applyVariants(opts);
     installMemoryPool();
     try {
       return await Cluster.runSeed(seed, opts);
     } finally {
       releaseMemories();
+      variants.dispose();
     }
   }
 

@@ -80,7 +80,7 @@ export class SimKernel implements KernelSide {
   nodes: NodeTable;
   readonly drain: KernelSide['drain'] = {
     drain: () => Promise.resolve(), prune: () => undefined, pruneIdle: () => undefined,
-    evictUnused: () => Promise.resolve(), cachedInos: () => [],
+    evictUnused: () => Promise.resolve(), hasCached: () => true, pruneGroups: () => null,
     dropPages: () => Promise.resolve(), dropAttributes: () => Promise.resolve(),
   };
   private readonly spare: Uint8Array[] = [];
