@@ -162,11 +162,13 @@ export class DataChecks {
     // A drain would wait for the whole file.
     if (op.duringDrain === true) return;
 
-    const ranges = inode.size <= CHANGED_FILE_BYTES_MAX ? [{ first: 0, last }]
-      : this.knownMismatches(inode.ino, last);
-    const access = ranges.length === 0 ? null : this.accessOf(op, lock, inode, false);
+    const isSmall = inode.size <= CHANGED_FILE_BYTES_MAX;
+    if (!isSmall && !this.d.mismatches.has(inode.ino)) return;
+
+    const access = this.accessOf(op, lock, inode, false);
     if (access === null) return;
 
+    const ranges = isSmall ? [{ first: 0, last }] : this.knownMismatches(access, last);
     for (const range of ranges) this.require(access, range);
   }
 
@@ -244,8 +246,11 @@ export class DataChecks {
   }
 
   /** A change would end the report, and the corruption would be archived without a conflict. */
-  private knownMismatches(ino: number, last: number): BlockRange[] {
-    const blocks = this.d.mismatches.offsetsOf(ino).map((offset) => offset / BLOCK_BYTES);
+  private knownMismatches({ file: { ino }, record }: Access, last: number): BlockRange[] {
+    const { mismatches } = this.d;
+    // An entry that is out of date stays, and must not slow down every later version.
+    const unitsMax = mismatches.recordOf(ino) === record.name ? Infinity : 1;
+    const blocks = mismatches.offsetsOf(ino).slice(0, unitsMax).map((at) => at / BLOCK_BYTES);
     return blocks.filter((block) => block <= last).map((block) => ({ first: block, last: block }));
   }
 

@@ -52,8 +52,19 @@ export async function currentMismatches(volume: Volume): Promise<Mismatch[]> {
  * mount repeats its verdict for a minute after a mismatch. A partly offline file is not read.
  * @returns whether the mount no longer lists the file
  */
-export async function recheckMismatch(volume: Volume, { ino, offset }: DataMismatch):
-Promise<boolean> {
+export async function recheckMismatch(volume: Volume, first: DataMismatch): Promise<boolean> {
+  // An entry shows one unit at a time.
+  const tried = new Set<number>();
+  let entry: DataMismatch | undefined = first;
+  while (entry !== undefined && !tried.has(entry.offset)) {
+    tried.add(entry.offset);
+    await readThroughChecks(volume, entry);
+    entry = (await volume.dataMismatches()).find(({ ino }) => ino === first.ino);
+  }
+  return entry === undefined;
+}
+
+async function readThroughChecks(volume: Volume, { ino, offset }: DataMismatch): Promise<void> {
   try {
     await using file = await volume.open(BigInt(ino));
     if (file !== null && (await file.stat()).offlineBlocks === 0) {
@@ -65,5 +76,4 @@ Promise<boolean> {
   } catch (e) {
     if (!isErrno(e, 'ESTALE', 'EAGAIN', 'EIO')) throw e;
   }
-  return (await volume.dataMismatches()).every((entry) => entry.ino !== ino);
 }

@@ -114,12 +114,20 @@ t.test("a small file is compared with the device, not the daemon's cache", OPTIO
 
   await t.test('a mismatch ends when the device has recovered', async (t) => {
     const names = ['by-resolve', 'by-agent'];
-    for (const name of names) fs.writeFileSync(rig.file(name), `start-of-${name}\n`.padEnd(99_000));
+    const unitMib = 4;
+    const units = [0, 1, 2];
+    for (const name of names) {
+      fs.writeFileSync(rig.file(name),
+        units.map((nr) => `start-of-${name}${nr}\n`.padEnd(unitMib << 20)).join(''));
+    }
     rig.mustArchive('copy', ...names.map((name) => rig.file(name)));
     for (const name of names) {
-      flipBit(rig.data, `start-of-${name}`);
-      t.throws(() => rig.sh(`dd if=${name} iflag=direct bs=1M status=none`), /Input\/output error/);
-      flipBit(rig.data, `rtart-of-${name}`);
+      for (const nr of units) flipBit(rig.data, `start-of-${name}${nr}`);
+      for (const nr of units) {
+        t.match(rig.sh(`dd if=${name} iflag=direct bs=1M skip=${nr * unitMib} count=1 2>&1 || :`),
+          /Input\/output error/);
+      }
+      for (const nr of units) flipBit(rig.data, `rtart-of-${name}${nr}`);
     }
     const resolve = () => rig.archive('resolve', rig.file('by-resolve'), '--keep', 'copy');
     const reported = (): string[] | null => rig.problems().join().match(/by-\w+/g);
