@@ -310,7 +310,8 @@ t.test('a read that never fits in memory fails without waiting for a commit', as
   const { w, v } = await used();
   const m = await w.run(SimMount.start(w.host(1), v));
   const { core, trans } = m.client;
-  Object.assign(core, { x: { ...core.x, forestRead: () => -ERRNO.ENOMEM } });
+  const noRoom = (): number => -ERRNO.ENOMEM;
+  Object.assign(core, { x: { ...core.x, forestRead: noRoom, forestReadInPlace: noRoom } });
   // The server of a corrupt volume may never accept a commit.
   trans.commit = () => new Promise(() => undefined);
 

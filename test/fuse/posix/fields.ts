@@ -79,7 +79,7 @@ export function fields(x: Area): void {
     is(['cmM'], [d], 'mkdir', () => { c.ok(c.mkdir(p('newdir'))); });
     is(['cmM'], [d], 'mknod', () => { c.ok(c.mknod(p('fifo'), c.S.IFIFO | 0o600)); });
     is(['cmM'], [d], 'symlink', () => { c.ok(c.symlink('x', p('l'))); });
-    is(['M'], [d], 'tmpfile', () => { c.close(fdOf(d, O.TMPFILE | O.RDWR)); });
+    is([''], [d], 'tmpfile', () => { c.close(fdOf(d, O.TMPFILE | O.RDWR)); });
     is(['cmM', 'cM'], [d, p('f')], 'link', () => { c.ok(c.link(p('f'), p('f2'))); });
     is(['cmM', 'cM'], [d, p('h')], 'unlink', () => { c.ok(c.unlink(p('h2'))); });
     is(['cmM'], [d], 'rmdir', () => { c.ok(c.rmdir(p('newdir'))); });
