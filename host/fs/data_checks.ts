@@ -203,7 +203,11 @@ export class DataChecks {
   /** `forget` for released blocks. */
   noteReleased(inode: InodeRec, range: BlockRange): void {
     this.forget(inode.ino, range);
-    if (inode.onlineBlocks === 0) this.d.mismatches.noteReleased(inode.ino);
+    if (inode.onlineBlocks > 0) return;
+
+    this.d.mismatches.noteReleased(inode.ino);
+    // Without the record, the read after a verified stage is cheaper: see `isVerifiedStage`.
+    if (this.files.get(inode.ino) !== undefined) this.reset(inode);
   }
 
   /** Call after `forget` for staged blocks that the archive manager has checked. */
