@@ -2,8 +2,9 @@
  * Decides how many free data blocks each mount is given.
  *
  * Upstream's module commits until it has a sixteenth of its own `server_data_fill_target`, which
- * the protocol does not carry. Under a leader with a much lower value, it would commit for ever.
- * So a mount's target is doubled whenever it makes a quick series of commits that change nothing.
+ * the protocol does not carry. Under a leader with a much lower value, it would commit
+ * indefinitely. So a mount's target is doubled whenever it makes a quick series of commits that
+ * change nothing.
  *
  * Invariant: a target is raised no further than the largest value of the option needs.
  * Source: alloc.md 7.

@@ -176,7 +176,7 @@ t.test('the fill target sets the blocks of a mount, and the smallest zone', asyn
   t.strictSame(await damage(v), [], 'check accepts that zone size');
 });
 
-t.test('a module with the largest fill target does not commit for ever', async (t) => {
+t.test('a module with the largest fill target does not commit indefinitely', async (t) => {
   const neededBlocks = 67108864 / 16;
   for (const dataBytes of [2 ** 33, 2 ** 37]) {
     const v = await makeVolume({ dataBytes });
