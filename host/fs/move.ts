@@ -6,6 +6,9 @@
  * of one transaction each. A batch ends before the first extent that cannot be placed; the call
  * then fails, after the earlier extents have moved.
  *
+ * A move keeps a revoked lock, because it cannot start over: another mount's write between two
+ * batches would end up partly in each file.
+ *
  * Bytes past EOF in a file's last block are undefined (docs/decisions/0008). A move could expose
  * them, so they are zeroed first. Source: data.md 8.
  */

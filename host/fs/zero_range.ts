@@ -11,6 +11,9 @@
  *   - zero range destroys no data before it has allocated all its blocks
  *   - no write that begins after the reply is zeroed, even if the caller was killed
  *
+ * A revoked lock is returned between transactions (`turns.ts`), but not while the file grows: an
+ * append by another mount would land in the range, and be zeroed.
+ *
  * Spec: data.md 7.
  */
 import type { BytePos } from '../core/bytepos.js';
@@ -33,6 +36,7 @@ import { isOffline, scanExtents } from './extent_scan.js';
 import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 import { TRUNCATE_BATCH_EXTENTS } from './space.js';
+import { beginTurn, endTurn, saveTurn, shouldEndTurn } from './turns.js';
 import type { Call } from './vfs.js';
 import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE } from './vfs.js';
 import type { PartsChange } from './xattr.js';
@@ -74,21 +78,37 @@ export class ZeroRanges {
     const call: Zeroing = { ino, mode, offset, end };
     const { lock, inode } = this.target(op, call, mode === PUNCH);
     this.d.checks?.beforeChange(op, lock, inode, BLOCK_MAX);
+    const { cleared } = beginTurn(op, inode);
     const allocating = mode === PUNCH ? undefined
-      : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
-
-    // The kernel drops its pages only after success, and a failure can leave a part zeroed.
-    const claim = { ino, first: blockOf(offset), last: blocksRoundUp(end) - 1, bytes: call };
-    // An append to a block that has become unwritten would overwrite the rest of it with zeros.
-    const settle = (): unknown => (mode === PUNCH ? null : this.d.barrier.durable(ino));
-    const clear = (): Promise<void> => this.clear(op, caller, call).finally(settle);
-    return Promise.resolve(allocating).then(() => this.exclusive.run(op, [claim], clear));
+      : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes, true);
+    return Promise.resolve(allocating).then(() => this.clear(op, caller, call, cleared));
   }
 
-  private async clear(op: Op, caller: Call, call: Zeroing): Promise<void> {
-    // Writes wait only from here on. If the caller was killed earlier, one may have completed.
-    if (caller.replied === true) throw errnoError('EINTR');
+  /** @param cleared as in `Position`; 0 in the first turn */
+  private async clear(op: Op, caller: Call, call: Zeroing, cleared: number): Promise<void> {
+    const { ino, mode, offset, end } = call;
+    const { barrier, cx: { clock } } = this.d;
+    const beganMs = clock.monotonicMs();
+    const work = async (): Promise<boolean> => {
+      // Writes wait only from here on. If the caller was killed earlier, one may have completed.
+      if (caller.replied === true) throw errnoError('EINTR');
 
+      // Each turn scans the remaining extents for the exclusion, which must not take all its time.
+      const exclusionMs = clock.monotonicMs() - beganMs;
+      if (cleared === 0) await this.clearOfflineAndEdges(op, call);
+      return this.clearBlocks(op, call, cleared, beganMs + 2 * exclusionMs);
+    };
+
+    // The kernel drops its pages only after success, and a failure can leave a part zeroed.
+    const first = Math.max(blockOf(offset), cleared);
+    const claim = { ino, first, last: blocksRoundUp(end) - 1, bytes: call };
+    // An append to a block that has become unwritten would overwrite the rest of it with zeros.
+    const settle = (): unknown => (mode === PUNCH ? null : barrier.durable(ino));
+    const isDone = await this.exclusive.run(op, [claim], () => work().finally(settle));
+    if (!isDone) await endTurn(this.d, op);
+  }
+
+  private async clearOfflineAndEdges(op: Op, call: Zeroing): Promise<void> {
     for (const rest = { position: 0 }; call.mode === PUNCH;) {
       const batch = await repeat(op, () => this.punchOffline(op, call, rest));
       if (batch === null) break;
@@ -100,13 +120,25 @@ export class ZeroRanges {
     for (const block of new Set(edges)) {
       await repeat(op, () => { this.zeroEdge(op, call, block); });
     }
+  }
 
-    const last = blockOf(end) - 1;
-    for (let first = blocksRoundUp(offset); first <= last;) {
+  /** @returns false if it has saved its position for the next turn */
+  private async clearBlocks(op: Op, call: Zeroing, cleared: number, earliestEndMs: number):
+  Promise<boolean> {
+    const { clock } = this.d.cx;
+    const from = Math.max(blocksRoundUp(call.offset), cleared);
+    const last = blockOf(call.end) - 1;
+    for (let first = from; first <= last;) {
+      if (first > from && shouldEndTurn(op) && clock.monotonicMs() >= earliestEndMs) {
+        await saveTurn(this.d, op, call.ino, { allocated: Infinity, cleared: first });
+        return false;
+      }
+
       const { next, stop } = await repeat(op, () => this.zeroBlocks(op, call, first, last));
       await this.space.ready(stop);
       first = next ?? last + 1;
     }
+    return true;
   }
 
   /**

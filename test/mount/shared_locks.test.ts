@@ -1,18 +1,23 @@
 /**
- * Work that need not be atomic lets other mounts use its locks: long removals return a revoked
+ * Work that need not be atomic lets other mounts use its locks: long calls return a revoked
  * lock, and unnamed files share the lock of their directory.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import type { DataContext } from '../../host/fs/data_context.js';
-import { SET_SIZE } from '../../host/fs/vfs.js';
+import {
+  FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE, SET_SIZE,
+} from '../../host/fs/vfs.js';
+import { MODE_READ } from '../../host/mount/op.js';
 import { SimArchive } from '../lib/simarchive.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
 const BLOCK = 4096;
 const EXTENTS = 1000;
+const FILE_BYTES = 2 * EXTENTS * BLOCK;
 const STEP_MS = 100;
+const PUNCH_HOLE = FALLOC_PUNCH_HOLE | FALLOC_KEEP_SIZE;
 
 const world = new SimWorld(1);
 const volume = await simVolume(world);
@@ -32,11 +37,20 @@ d.map.remove = (...args) => {
   return done.next === null ? done : { ...done, stop: done.stop ?? clock.sleep(STEP_MS) };
 };
 
+// So does each transaction of an allocation, except the last.
+const allocate = d.map.fallocate.bind(d.map);
+d.map.fallocate = (...args) => {
+  const [done, last] = [allocate(...args), args[3]];
+  return done.next > last ? done : { ...done, stop: done.stop ?? clock.sleep(STEP_MS) };
+};
+
 /** A file with an extent in every second block. */
-async function fragmented(name: string): Promise<number> {
+async function fragmented(name: string, size = FILE_BYTES): Promise<number> {
   const { ino } = await kernel.create(ROOT_INO, name);
-  await kernel.setattr(ino, { valid: SET_SIZE, size: 2 * EXTENTS * BLOCK });
-  for (let n = 0; n < EXTENTS; n++) await kernel.fallocate(ino, 0, 2 * n * BLOCK, BLOCK);
+  await kernel.setattr(ino, { valid: SET_SIZE, size });
+  for (let n = 0; n < EXTENTS; n++) {
+    await kernel.fallocate(ino, FALLOC_KEEP_SIZE, 2 * n * BLOCK, BLOCK);
+  }
   await kernel.fsync(ino);
   kernel.release(ino);
   return ino;
@@ -44,11 +58,24 @@ async function fragmented(name: string): Promise<number> {
 
 /** Whether the other mount completes a stat in the same lock group well before `work` ends. */
 async function isOvertaken(work: Promise<unknown>): Promise<boolean> {
-  const stat = clock.sleep(2 * STEP_MS).then(() => other.kernel.getattr(neighbour));
+  const stat = soon(() => other.kernel.getattr(neighbour));
   const later = stat.then(() => clock.sleep(2 * STEP_MS));
   const isFirst = await Promise.race([later.then(() => true), work.then(() => false)]);
   await Promise.all([later, work]);
   return isFirst;
+}
+
+/** Runs `work` when a long call has done a few transactions. */
+function soon<T>(work: () => Promise<T>): Promise<T> {
+  return clock.sleep(2 * STEP_MS).then(work);
+}
+
+/** The blocks of a file that have space on the device. */
+function mappedBlocks(ino: number): Promise<number> {
+  return kernel.run((op) => {
+    const [lock, blocks] = [op.lockInode(ino, MODE_READ), 2 * EXTENTS];
+    return blocks - d.map.unmappedBlocks(lock, ino, 0, blocks - 1, blocks);
+  });
 }
 
 async function release(ino: number): Promise<unknown> {
@@ -84,6 +111,80 @@ t.test('a release stops if the file has changed while another mount had the lock
   tt.match(released, { status: 'rejected', reason: { code: 'ESTALE' } });
   tt.equal(changed.status, 'fulfilled');
   tt.match(await world.run(agent.stat(ino)), { onlineBlocks: 1n, offlineBlocks: 0n });
+});
+
+t.test('a long trim lets another mount in, and completes', async (tt) => {
+  const ino = await world.run(fragmented('trimmed', 0));
+  const { dataVersion } = await world.run(agent.stat(ino));
+  const trim = agent.ask('TRIM_PAST_EOF', ino, { length: BigInt(FILE_BYTES), dataVersion });
+  tt.ok(await world.run(isOvertaken(trim)));
+  tt.equal(await world.run(mappedBlocks(ino)), 0);
+});
+
+t.test('a long punch of offline blocks lets another mount in, and completes', async (tt) => {
+  const ino = await world.run(fragmented('punched-offline'));
+  await world.run(release(ino));
+  const { dataVersion } = await world.run(agent.stat(ino));
+  tt.ok(await world.run(isOvertaken(agent.punch(ino, 0, 2 * EXTENTS, dataVersion))));
+  tt.match(await world.run(agent.stat(ino)), { offlineBlocks: 0n });
+});
+
+for (const [what, mode, sizeBefore, blocksAfter] of [
+  ['fallocate', 0, FILE_BYTES, 2 * EXTENTS],
+  ['growing fallocate', 0, 0, 2 * EXTENTS],
+  ['zero range', FALLOC_ZERO_RANGE, FILE_BYTES, 2 * EXTENTS],
+  ['punch hole', PUNCH_HOLE, FILE_BYTES, 0],
+] as const) {
+  t.test(`a long ${what} lets another mount in, and completes`, async (tt) => {
+    const ino = await world.run(fragmented(what, sizeBefore));
+    tt.ok(await world.run(isOvertaken(kernel.fallocate(ino, mode, 0, FILE_BYTES))));
+    tt.equal(await world.run(mappedBlocks(ino)), blocksAfter);
+    tt.match(await world.run(other.kernel.getattr(ino)), { size: FILE_BYTES });
+  });
+}
+
+t.test('a fallocate that overlaps a truncate leaves no hole', async (tt) => {
+  const ino = await world.run(fragmented('truncated'));
+  await world.run(Promise.all([kernel.fallocate(ino, 0, 0, FILE_BYTES),
+    soon(() => other.kernel.setattr(ino, { valid: SET_SIZE, size: 0 }))]));
+  const { size } = await world.run(kernel.getattr(ino));
+  tt.ok(size === 0 || size === FILE_BYTES, `size ${size}`);
+  tt.equal(await world.run(mappedBlocks(ino)) * BLOCK, size);
+});
+
+t.test('a punch hole removes all or none of a write that overlaps it', async (tt) => {
+  const ino = await world.run(fragmented('written'));
+  const data = new Uint8Array(256 * BLOCK).fill(7);
+  await world.run(Promise.all([kernel.fallocate(ino, PUNCH_HOLE, 0, FILE_BYTES),
+    clock.sleep(STEP_MS / 2).then(() => other.kernel.write(ino, 0, data))]));
+  tt.equal(new Set(await world.run(kernel.read(ino, 0, data.length))).size, 1);
+});
+
+t.test('a growing zero range keeps what another mount appends outside of it', async (tt) => {
+  const ino = await world.run(fragmented('appended', 0));
+  const append = async (): Promise<number> => {
+    const size = Number((await other.kernel.getattr(ino)).size);
+    await other.kernel.write(ino, size, Uint8Array.of(7));
+    return size;
+  };
+  const [, at] = await world.run(Promise.all([
+    kernel.fallocate(ino, FALLOC_ZERO_RANGE, BLOCK, FILE_BYTES), soon(append)]));
+  tt.strictSame([...await world.run(kernel.read(ino, at, 1))], [7]);
+});
+
+t.test('a fallocate ends although another mount keeps writing to the file', async (tt) => {
+  const ino = await world.run(fragmented('busy'));
+  const call = { hasEnded: false };
+  const keepWriting = async (): Promise<boolean> => {
+    for (let n = 0; n < 20 && !call.hasEnded; n++) {
+      await soon(() => other.kernel.write(ino, 0, new Uint8Array(BLOCK)));
+    }
+    return call.hasEnded;
+  };
+  const [, hasEnded] = await world.run(Promise.all([
+    kernel.fallocate(ino, 0, 0, FILE_BYTES).then(() => { call.hasEnded = true; }),
+    keepWriting()]));
+  tt.ok(hasEnded);
 });
 
 t.test('unnamed files of two mounts do not pass the lock of their directory around', async (tt) => {
