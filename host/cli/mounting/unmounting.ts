@@ -12,10 +12,11 @@
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
-import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
+import { areAgents, isAgent, lineageOf, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld, mountOn, mountTable, unescapePath } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
+import { pidPath, readSafe } from '../../env/os/proc.js';
 import { isUnderWay, lastRestart } from '../../env/os/restart_record.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, daemonRuns, detachControl, listMounts, mountAt }
@@ -116,6 +117,11 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
   }
 }
 
+/** The daemon's own sync(1), from `writeBackPages`. It has the mount open until a commit ends. */
+function isWritebackOf(m: MountInfo, pid: number): boolean {
+  return readSafe(pidPath(pid, 'comm')).trim() === 'sync' && lineageOf(pid).includes(m.pid);
+}
+
 async function detachStoppingAgents(clock: Clock, m: MountInfo, u: Unmounting, wait: UnmountWait):
 Promise<void> {
   for (let retries = 0; ; retries++) {
@@ -125,7 +131,9 @@ Promise<void> {
     } catch (e) {
       const isBusy = asScoutfsError(e).errno === 'EBUSY';
       if (!isBusy || m.connection === null || retries === RETRIES) throw e;
-      const pids = usersOf(m.connection).map((x) => x.pid);
+      const users = usersOf(m.connection).map((x) => x.pid);
+      const syncs = users.filter((pid) => isWritebackOf(m, pid));
+      const pids = users.filter((pid) => !syncs.includes(pid));
       if (areAgents(pids)) {
         const hasAgent = pids.some(isAgent);
         await stopAgents(clock, pids);
@@ -134,6 +142,8 @@ Promise<void> {
         // Other users may still need the agent, and would make the unmount fail anyway.
         throw e;
       }
+      await wait.until(() => !syncs.some((pid) => isWritebackOf(m, pid)),
+        () => `process ${m.pid} ${COMMITS}`);
       if (retries > 0) await clock.sleep(RETRY_MS);
     }
   }
