@@ -266,3 +266,13 @@ t.test('a forced shutdown', async (t) => {
   await w.clock.advance(20_000);
   t.ok(w.log.includes('lost'), 'the server has it fenced');
 });
+
+t.test('an invalid message from the leader is logged as refused', async (t) => {
+  const w = new World();
+  await w.net.listen(AT, 0, (socket) => { socket.write(new Uint8Array(256).fill(0xff)); });
+  w.client.start();
+  await w.clock.advance(100);
+  t.ok(w.counters.get('net_recv_invalid_message') > 0);
+  t.match(w.logged.join('\n'), /^warn client: refused from 0\.0\.0\.1:19700: invalid message/m);
+  await w.client.force();
+});

@@ -265,7 +265,7 @@ const peers: Check = {
     const nr = counterOf(m, 'net_recv_invalid_message') + counterOf(m, 'quorum_recv_invalid');
     if (nr === 0 || !mayHaveRefusedLately(f, m)) return [];
     return [warning('invalid_messages', m.mount.mountPoint,
-      `rejected ${nr} invalid messages: another program is sending to its port`,
+      `rejected ${nr} invalid messages from a peer, or from another program on its port`,
       'see the log for the source addresses; restrict ' +
       'peers with peer_networks=ADDRESS/BITS; this warning ends 24 hours after the last one')];
   }),
