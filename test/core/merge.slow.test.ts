@@ -487,3 +487,35 @@ void t.test('freeing: empty trees, single leaves, impossible heights', async (tt
   await tt.rejects(s.space.freeTree(new Rec(s.core, 24, b).ptr, new Rec(s.core, 32), 5),
     { message: /BTREE_HEIGHT/ });
 });
+
+t.test('an unreadable leaf that a job does not reach', async (t) => {
+  const itemsOf = (numbers: number[], seq: number): Tree => new Map(numbers.map((n) =>
+    [bytesHex(key(n)), { key: key(n), seq, flags: 0, val: val(n + seq, 800) }]));
+
+  /** Merges a change into every leaf, except the unreadable one if `skipsIt`. */
+  async function mergeAround(badNr: number, skipsIt: boolean, opts: MergeOptions = {}):
+  Promise<number | 'failed'> {
+    const s = stress();
+    const numbers = Array.from({ length: 600 }, (_, n) => n);
+    const dst = await build(s, itemsOf(numbers, 1));
+    await commitSpace(s);
+    const leaves = rawTree(s.dev, dst).at(-1) ?? [];
+    const bad = leaves[badNr];
+    if (bad === undefined) throw new Error('too few leaves');
+
+    const inBad = new Set(bad.items.map((i) => bytesHex(i.key)));
+    const changed = numbers.filter((n) => n % 10 === 0)
+      .filter((n) => !skipsIt || !inBad.has(bytesHex(key(n))));
+    const input = await build(s, itemsOf(changed, 2));
+    await commitSpace(s);
+    s.core.x.blockEvictAll();
+    s.dev.onRead = null;
+    s.dev.failReads.add(bad.blkno);
+    return merge(s, dst, [input], opts).then(({ ret }) => ret, () => 'failed');
+  }
+
+  t.equal(await mergeAround(8, false), 'failed', 'a leaf with a change is needed');
+  t.equal(await mergeAround(8, true), 0, 'without a change, it does not stall merging');
+  t.equal(await mergeAround(8, false, { end: key(100) }), 0, 'past the end of the range');
+  t.equal(await mergeAround(8, false, { dirtyMaxBlocks: 6 }), ERANGE, 'past the dirty limit');
+});

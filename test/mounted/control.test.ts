@@ -108,6 +108,7 @@ function refusals(tt: Test, tree: Tree): void {
     ['mount_options/log_merge_wait_timeout_ms', ['99', '60001'], '100', '100'],
     ['mount_options/orphan_scan_delay_ms', ['99', '60001', '100\n\n'], '60000', '60000'],
     ['mount_options/quorum_heartbeat_timeout_ms', ['1999', '60001'], '2000', '2000'],
+    ['mount_options/server_data_fill_target', ['262143', '67108865'], '1048576', '1048576'],
     ['next_ino', ['-1', '1e9', '4503599627370497'], '1048576\n', '1048576\n'],
     ['srch/compact_delay_ms', ['999', '60001'], '1000', '1000'],
   ];
@@ -201,6 +202,19 @@ async function effects(tt: Test, tree: Tree, rig: Rig): Promise<void> {
   tt.match(rig.logText(), /data_prealloc_blocks is now 78/);
 }
 
+/** The leader accepts no zone below its fill target, so that shows which target it uses. */
+async function fillTarget(tt: Test, tree: Tree): Promise<void> {
+  const option = 'mount_options/server_data_fill_target';
+  const zone = 'volume_options/data_alloc_zone_blocks';
+  tt.equal(tree.write(zone, '262144'), 'write EINVAL', 'below the default');
+  tt.equal(tree.write(option, '262144'), '');
+  tt.match(tree.read('options'), /server_data_fill_target=262144/);
+  await tt.resolves(until(() => tree.write(zone, '262144') === '', 'the smaller zone', WAIT_MS),
+    'the running leader uses the new target');
+  tree.write(zone, '\n');
+  tree.write(option, '1048576');
+}
+
 function commands(tt: Test, tree: Tree, rig: Rig): void {
   const lines = (...args: string[]): string[] => rig.must(...args).trimEnd().split('\n');
   const df = rig.must('df', '-p', rig.mnt).split('\n');
@@ -266,6 +280,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   const tree = new Tree(rig);
   shapes(tt, tree, rig);
   refusals(tt, tree);
+  await fillTarget(tt, tree);
   await effects(tt, tree, rig);
   commands(tt, tree, rig);
   ioctls(tt, rig);
