@@ -391,3 +391,37 @@ void t.test('three small reads fetch no large neighbour', async (t) => {
   t.strictSame(s.offline('videos/1'), ['videos/1']);
   t.ok(sum(requests) < 1 << 20);
 });
+
+void t.test('a random reader of many containers', async (t) => {
+  const [containers, members, reads] = [50, 20, 150];
+  const files = Array.from({ length: containers * members }, (_, nr) => nr);
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('tree');
+  for (const nr of files) await s.mount.write(nameOf(nr), DATA.subarray(nr, nr + 100));
+  s.tuning = { batchFiles: members };
+  await s.once();
+
+  const named = files.map(nameOf).map((path) => ({ path, ino: s.mount.find(path).ino }));
+  await s.with((ctx) => FileCommands.run(ctx, (commands) => commands.release(named, () => {})));
+  s.cluster.commitAll();
+  t.ok(s.containers(s.near).length >= containers);
+
+  s.tuning = { batchFiles: members, segmentBytes: 2 ** 30, smallBytes: 1 << 20 };
+  const requests = requestsOf(s);
+  const volume = s.agent();
+  await s.clock.advance(MINUTE_MS);
+  const searches = t.capture(volume, 'search', volume.search.bind(volume));
+  async function read(nr: number): Promise<void> {
+    if (!(await s.read(nameOf(nr))).equals(DATA.subarray(nr, nr + 100))) throw new Error('bad');
+  }
+
+  // It leaves the last container alone.
+  for (let i = 0; i < reads; i++) await read(i * 373 % (files.length - members));
+  const listed = searches().length;
+  t.ok(listed <= containers / 3, `${listed} containers are listed`);
+
+  await s.clock.advance(MINUTE_MS);
+  const before = requests.length;
+  for (const nr of files.slice(-members)) await read(nr);
+  t.ok(requests.length - before <= members / 4, 'a walker gets read-ahead afterwards');
+});

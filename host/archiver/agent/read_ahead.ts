@@ -14,16 +14,14 @@ import { NEW_TRACK, decide, isIn } from '../stage/read_window.js';
 import type { StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { joinNeeds } from '../stage/stage_plan.js';
-import { membersOf } from '../state/members.js';
 import { groupAdjacent, needsPieces } from '../state/piece_hashes.js';
 import type { Context } from '../store/context.js';
 import type { Range } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import { MINUTE_MS } from '../tuning.js';
+import { MemberLists, placeOf } from './member_lists.js';
 
 const TRACKS_MAX = 10_000;
-/** Their members are remembered, which are up to `tuning.batchFiles` each. */
-const CONTAINERS_MAX = 32;
 const FLIGHTS_MAX = 256;
 const PLANS_PARALLEL = 2;
 const TRACK_IDLE_MS = 10 * MINUTE_MS;
@@ -33,18 +31,12 @@ const START_POLLS = 1 / 2;
 const PIECES = { window: 64, run: 8, filesFlight: 2 };
 /** A window of a file has at least so many flights, so that the reader need not wait for all. */
 const RUNS_PER_WINDOW = 4;
-/** The tar headers before the data of a member have at least this size. */
-const HEADER_BYTES = 1536;
 
 interface Flight extends Ahead {
   track: string;
   started: Promise<unknown>;
   /** The files for which it has succeeded. It never rejects. */
   staged: Promise<Set<bigint>>;
-}
-
-interface Member extends Range {
-  ino: bigint;
 }
 
 /** What a miss has caused. */
@@ -69,15 +61,15 @@ export function containerWindowSizes({ pieceBytes }: Pick<Tuning, 'pieceBytes'>)
 
 export class ReadAhead {
   private readonly tracks = new BoundedCache<string, { track: Track; atMs: number }>(TRACKS_MAX);
-  private readonly members =
-    new BoundedCache<bigint, { list: Promise<Member[]>; atMs: number }>(CONTAINERS_MAX);
-
   private readonly flights = new Set<Flight>();
   private readonly plans = new Semaphore(PLANS_PARALLEL);
+  private readonly members: MemberLists;
 
   /** @param run runs a task in the background, and logs its failure */
   constructor(private readonly ctx: Context, private readonly stager: StageService,
-    private readonly run: (work: Promise<unknown>) => void) {}
+    private readonly run: (work: Promise<unknown>) => void) {
+    this.members = new MemberLists(ctx, this.plans);
+  }
 
   /** @param needs the plan around the piece `own`, in pieces */
   async inFile(own: Need, needs: readonly Need[], user: number): Promise<Missed> {
@@ -107,9 +99,10 @@ export class ReadAhead {
     const track = `container ${container}`;
     const place = placeOf(own.segment);
     const { ahead, end } = await this.decide(track, place, containerWindowSizes(tuning));
+    this.members.noteMiss();
 
     return this.missed(this.flightOf(track, place), own.ino, end, () => {
-      if (ahead === null) return;
+      if (ahead === null || !this.members.isAffordable(container)) return;
 
       const stepBytes = PIECES.filesFlight * tuning.pieceBytes;
       for (let { from } = ahead; from < ahead.to; from += stepBytes) {
@@ -121,15 +114,25 @@ export class ReadAhead {
 
   private async decide(key: string, unit: Range, sizes: WindowSizes): Promise<Decision> {
     const { clock, volume } = this.ctx;
-    const isKnown = clock.monotonicMs() - (this.tracks.get(key)?.atMs ?? -Infinity) < TRACK_IDLE_MS;
-    const roomBytes = isKnown ? (await volume.space()).freeBytes / 2 : 0;
-
     const { offset, length } = unit;
-    const decision = decide((isKnown ? this.tracks.get(key)?.track : null) ?? NEW_TRACK,
+    const within = (maxBytes: number): Decision => decide(this.trackOf(key),
       { offset, length, isRequested: this.flightOf(key, unit) !== undefined },
-      { ...sizes, maxBytes: Math.min(sizes.maxBytes, Math.floor(roomBytes)) });
+      { ...sizes, maxBytes: Math.min(sizes.maxBytes, maxBytes) });
+
+    // Counting the free space takes longer than staging a small file.
+    let decision = within(Infinity);
+    if (decision.ahead !== null) {
+      const { freeBytes } = await volume.space();
+      decision = within(Math.floor(freeBytes / 2));
+    }
     this.tracks.set(key, { track: decision.track, atMs: clock.monotonicMs() });
     return decision;
+  }
+
+  private trackOf(key: string): Track {
+    const known = this.tracks.get(key);
+    const isRecent = known && this.ctx.clock.monotonicMs() - known.atMs < TRACK_IDLE_MS;
+    return isRecent ? known.track : NEW_TRACK;
   }
 
   private missed(flight: Flight | undefined, ino: bigint, end: number, start: () => void): Missed {
@@ -171,7 +174,7 @@ export class ReadAhead {
   /** @param ownIno is being fetched for its reader */
   private async needsIn(container: bigint, part: Ahead, ownIno: bigint): Promise<Need[]> {
     const { policy, tuning } = this.ctx;
-    const members = (await this.membersOf(container))
+    const members = (await this.members.of(container))
       .filter((member) => member.ino !== ownIno && isIn(part, member));
     const needs = await this.plans.run(() =>
       this.stager.needsIn(container, members.map(({ ino }) => ino)));
@@ -181,21 +184,4 @@ export class ReadAhead {
       policy.recall === 'range' && needsPieces(fileSize, tuning);
     return needs.filter((need) => !isRanged(need));
   }
-
-  private membersOf(container: bigint): Promise<Member[]> {
-    const { clock, volume } = this.ctx;
-    const known = this.members.get(container);
-    if (known !== undefined && clock.monotonicMs() - known.atMs < MINUTE_MS) return known.list;
-
-    // The readers of these files meet the same error, and report it.
-    const list = this.plans.run(() => membersOf(volume, container)).then(
-      ({ files }) => files.map(({ ino, segment }) => ({ ino, ...placeOf(segment) })), () => []);
-    this.members.set(container, { list, atMs: clock.monotonicMs() });
-    return list;
-  }
-}
-
-/** A member with its headers, so that a tiny file has the weight that it has in a request. */
-function placeOf({ at, length }: Need['segment']): Range {
-  return { offset: at - HEADER_BYTES, length: HEADER_BYTES + length };
 }

@@ -16,6 +16,9 @@ import { countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64O
   from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { ON_CATALOGUE, ON_PARTS, ON_SPARE } from '../state/xattrs.js';
+import type { XattrRow } from '../volume/row.js';
+import { xattrRowOf } from '../volume/row.js';
+import { readStateXattrs } from '../volume/row_pages.js';
 import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Position, Volume } from '../volume/volume.js';
 import { INO_MAX, getJson } from '../volume/volume.js';
@@ -174,8 +177,27 @@ export function rebuildingXattr(headId: string): [name: string, value: Buffer] {
 
 export async function openStateFile(volume: Volume, name: string): Promise<Inode> {
   const file = await volume.openPath(`${STATE_DIR}/${name}`);
-  if (file !== null) return file;
+  return file ?? missing(name);
+}
+
+function missing(name: string): never {
   throw errnoError('ENOENT', `${STATE_DIR}/${name} is missing: run 'scoutfs archive adopt'`);
+}
+
+const isRevision = (name: string): boolean => name.startsWith(REVISION);
+const revisionsAmong = (names: readonly string[]): number[] =>
+  names.filter(isRevision).map((name) => Number(name.slice(REVISION.length)));
+
+function stateIn(row: XattrRow): CatalogueState {
+  const revision = Math.max(0, ...revisionsAmong(row.names('hidden')));
+  const fields = row.json(REVISION + String(revision));
+  return fields === null ? { ...FIRST_STATE } : decodeState(revision, fields);
+}
+
+/** `StateFiles.read` for a caller that needs nothing else. It takes far fewer calls. */
+export async function readState(volume: Volume): Promise<CatalogueState> {
+  const row = await readStateXattrs(volume, `${STATE_DIR}/catalogue`, isRevision);
+  return stateIn(row ?? missing('catalogue'));
 }
 
 export class StateFiles implements AsyncDisposable {
@@ -193,10 +215,7 @@ export class StateFiles implements AsyncDisposable {
   }
 
   async read(): Promise<CatalogueState> {
-    const revision = Math.max(0, ...await this.revisions());
-    if (revision === 0) return { ...FIRST_STATE };
-    const fields = await getJson(this.file, REVISION + String(revision));
-    return fields === null ? this.read() : decodeState(revision, fields);
+    return stateIn(await xattrRowOf(this.file, isRevision));
   }
 
   /** @returns the new state, or null if `from` was not the current one or was soon replaced */
@@ -205,7 +224,7 @@ export class StateFiles implements AsyncDisposable {
     const state = { ...from, ...changes, revision: from.revision + 1 };
     if (!await this.file.setXattr(...xattrOf(state), 'create')) return null;
     // The create also succeeds when that revision has come and gone.
-    const revisions = await this.revisions();
+    const revisions = revisionsAmong(await this.file.hiddenXattrNames());
     const highest = Math.max(...revisions);
     for (const old of revisions.filter((revision) => revision < highest)) {
       await this.file.removeXattr(REVISION + String(old));
@@ -299,10 +318,5 @@ export class StateFiles implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.file[Symbol.asyncDispose]();
     await this.parts[Symbol.asyncDispose]();
-  }
-
-  private async revisions(): Promise<number[]> {
-    return (await this.file.hiddenXattrNames()).filter((name) => name.startsWith(REVISION))
-      .map((name) => Number(name.slice(REVISION.length)));
   }
 }

@@ -22,6 +22,11 @@ import { isHuge } from './stage_plan.js';
 const FILES_MAX = 50_000;
 const LOOKUPS_PARALLEL = 8;
 
+interface LookUpOptions {
+  evenIfOpen?: boolean;
+  onError?: (e: unknown) => unknown;
+}
+
 export class KnownLines {
   /** In the order of their last use. */
   private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
@@ -74,7 +79,9 @@ export class KnownLines {
   async remember(inos: readonly bigint[]): Promise<void> {
     if (inos.length === 0) return;
     const coverage = await this.ctx.catalogue.coverage().catch(ignoreUnlessFatal);
-    if (coverage) await this.lookUp(inos, coverage.seq, ignoreUnlessFatal);
+    // A waiter has its file open. A line stays true of its `metaSeq`, whatever is written later.
+    const options = { evenIfOpen: true, onError: ignoreUnlessFatal };
+    if (coverage) await this.lookUp(inos, coverage.seq, options);
   }
 
   /** @returns the sequence number that a target's catalogue must cover to describe the file */
@@ -96,11 +103,11 @@ export class KnownLines {
    * @returns `seqOf` for the inodes that exist
    */
   private async lookUp(inos: readonly bigint[], coveredSeq: bigint,
-    onError?: (e: unknown) => unknown): Promise<Map<bigint, bigint>> {
+    { evenIfOpen = false, onError }: LookUpOptions = {}): Promise<Map<bigint, bigint>> {
     const { ctx, ctx: { tuning, volume }, parts } = this;
     const seqs = new Map<bigint, bigint>();
     const others: bigint[] = [];
-    for await (const page of rowPages(ctx, inos, { batchOnly: true, ...parts })) {
+    for await (const page of rowPages(ctx, inos, { batchOnly: true, evenIfOpen, ...parts })) {
       for (const { ino, rowOrNull: row } of page) {
         if (row === null) others.push(ino);
         else seqs.set(ino, this.note(row, row.stat, coveredSeq));

@@ -39,6 +39,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { StoredCopy } from '../format/container_repack.js';
 import type { RowParts, XattrRow } from '../volume/row.js';
 import { xattrRowOf } from '../volume/row.js';
+import { readStateXattrs } from '../volume/row_pages.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { list, tuple } from './decoders.js';
@@ -315,8 +316,8 @@ export async function readLedgerOf(file: Inode, id: bigint): Promise<Ledger> {
 
 /** @returns null when the volume has no such container */
 export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | null> {
-  await using file = await volume.openPath(ledgerPath(id));
-  return file === null ? null : await readLedgerOf(file, id);
+  const row = await readStateXattrs(volume, ledgerPath(id), LEDGER_PARTS.xattrs);
+  return row && decodeLedger(id, ledgerXattrsIn(row));
 }
 
 /**

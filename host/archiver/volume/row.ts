@@ -175,7 +175,7 @@ async function readXattrs(file: Inode, wants: NonNullable<RowParts['xattrs']>,
   return xattrs;
 }
 
-export type XattrRow = Pick<Row, 'posix' | 'xattrs' | 'xattr' | 'names'>;
+export type XattrRow = Pick<Row, 'posix' | 'xattrs' | 'xattr' | 'json' | 'names'>;
 
 /** `rowOf` for a rule that needs only hidden xattrs. It saves the call for `stat`. */
 export async function xattrRowOf(file: Inode, wants: (name: string) => boolean): Promise<XattrRow> {

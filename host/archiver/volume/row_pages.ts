@@ -14,8 +14,8 @@ import { Gate, forEachLimit, mapAhead } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
 import { ignoreUnlessFatal, isFatal } from '../stop.js';
 import type { Tuning } from '../tuning.js';
-import type { RowParts } from './row.js';
-import { Row, isNamedFile, rowOf } from './row.js';
+import type { RowParts, XattrRow } from './row.js';
+import { Row, isNamedFile, rowOf, xattrRowOf } from './row.js';
 import type { Inode, Link, PosixStat, Volume } from './volume.js';
 import { BATCH_DATA_BYTES_MAX, ROOT_INO } from './volume.js';
 
@@ -105,6 +105,23 @@ Promise<T | null> {
 /** Unlike a row, it can be read under a lease. @returns null when the inode does not exist */
 export function readPosix(volume: Volume, ino: bigint): Promise<PosixStat | null> {
   return withOpen(volume, ino, ({ posix }) => Promise.resolve(posix));
+}
+
+/**
+ * The hidden xattrs of one of the manager's files, with two calls where the mount has batch calls.
+ * @returns null when the path does not exist
+ */
+export async function readStateXattrs(volume: Volume, path: string,
+  wants: (name: string) => boolean): Promise<XattrRow | null> {
+  const ino = await volume.lookUp?.(ROOT_INO, Buffer.from(path));
+  if (ino === null) return null;
+
+  if (ino !== undefined) {
+    const [state] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
+    if (state) return new Row(ino, true, state);
+  }
+  await using file = await volume.openPath(path);
+  return file && await xattrRowOf(file, wants);
 }
 
 export const byIno = (a: { ino: bigint }, b: { ino: bigint }): number =>

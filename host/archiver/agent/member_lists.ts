@@ -1,0 +1,77 @@
+/**
+ * The members of the containers in which the agent reads ahead.
+ *
+ * A listing reads the record of every member, which costs as much as about a hundred recalls. A
+ * program that reads random files of a large archive would cause one at every other miss, and gain
+ * nothing. So listings are paid from a credit, which misses and time replenish.
+ *
+ * Invariant: after a first burst, the records read stay in proportion to the misses and the time.
+ */
+import { BoundedCache } from '../../util/bounded_cache.js';
+import type { Semaphore } from '../../util/semaphore.js';
+import { membersOf } from '../state/members.js';
+import type { Segment } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import type { Range } from '../targets/target.js';
+import { MINUTE_MS } from '../tuning.js';
+
+/** Their members are remembered, which are up to `tuning.batchFiles` each. */
+const CONTAINERS_MAX = 32;
+/** In units of `tuning.batchFiles` records: the most credit, and what a miss and a minute earn. */
+const CREDIT = { max: 8, miss: 1 / 200, minute: 6 };
+/** The tar headers before the data of a member have at least this size. */
+const HEADER_BYTES = 1536;
+
+interface Member extends Range {
+  ino: bigint;
+}
+
+/** A member with its headers, so that a tiny file has the weight that it has in a request. */
+export function placeOf({ at, length }: Segment): Range {
+  return { offset: at - HEADER_BYTES, length: HEADER_BYTES + length };
+}
+
+export class MemberLists {
+  private readonly lists =
+    new BoundedCache<bigint, { list: Promise<Member[]>; atMs: number }>(CONTAINERS_MAX);
+
+  private credit = CREDIT.max;
+  private creditedMs = -Infinity;
+
+  constructor(private readonly ctx: Context, private readonly plans: Semaphore) {}
+
+  noteMiss(): void {
+    const nowMs = this.ctx.clock.monotonicMs();
+    const earned = CREDIT.miss + CREDIT.minute * (nowMs - this.creditedMs) / MINUTE_MS;
+    this.credit = Math.min(CREDIT.max, this.credit + earned);
+    this.creditedMs = nowMs;
+  }
+
+  /** Whether `of` may be called. */
+  isAffordable(container: bigint): boolean {
+    return this.credit > 0 || this.known(container) !== undefined;
+  }
+
+  of(container: bigint): Promise<Member[]> {
+    return this.known(container) ?? this.read(container);
+  }
+
+  private known(container: bigint): Promise<Member[]> | undefined {
+    const { list, atMs = -Infinity } = this.lists.get(container) ?? {};
+    return this.ctx.clock.monotonicMs() - atMs < MINUTE_MS ? list : undefined;
+  }
+
+  private read(container: bigint): Promise<Member[]> {
+    const { clock, tuning, volume } = this.ctx;
+    // A full container is charged in advance, so that concurrent misses cannot queue many listings.
+    this.credit -= 1;
+    const list = this.plans.run(() => membersOf(volume, container)).then(({ files }) => {
+      this.credit += 1 - files.length / tuning.batchFiles;
+      return files.map(({ ino, segment }) => ({ ino, ...placeOf(segment) }));
+    // The readers of these files meet the same error, and report it.
+    }, () => []);
+
+    this.lists.set(container, { list, atMs: clock.monotonicMs() });
+    return list;
+  }
+}
