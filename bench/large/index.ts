@@ -10,6 +10,8 @@
  *   dump     a dump, and its load onto the erased metadata device; the inode count and 100 files
  *   repair   the repair of a zeroed root block, with offline files; the same
  *   stat, random  see random.ts; sizes, contents and a sample of the changes
+ *   cold     see cold.ts; sizes, contents, counts and the changes
+ *   recall   see recall.ts; the contents
  *   status   the command on a new mount while no file has a copy, against an empty archive;
  *            the count
  *   release  from the first agent's start until free space grows on a device that is 90% full; the
@@ -34,17 +36,20 @@ import { skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir } from '../../test/lib/shared.js';
 import { optionsOf, refuse } from '../options.js';
 import { huge, memory, release, status, wait } from './agent.js';
+import { cold } from './cold.js';
 import { rebuildLost } from './lost.js';
 import { check, dump, rebuild, rebuildSpeed, repair } from './offline.js';
 import { random, stat } from './random.js';
+import { recall } from './recall.js';
 import { recover } from './recover.js';
 import { printHeader, printNote } from './report.js';
 import { GIB, Site } from './site.js';
 import type { Settings } from './volumes.js';
 
 /** In this order, no row is affected by what earlier ones have done to a shared volume. */
-const ROWS = { check, dump, stat, status, random, release, repair, 'rebuild-speed': rebuildSpeed,
-  rebuild, 'rebuild-lost': rebuildLost, recover, wait, memory, huge };
+const ROWS = { check, dump, stat, status, random, release, cold, repair,
+  'rebuild-speed': rebuildSpeed, rebuild, 'rebuild-lost': rebuildLost, recover, wait, memory, huge,
+  recall };
 const NAMES = Object.keys(ROWS);
 const SIZE_UNIT = 10_000;
 
@@ -55,8 +60,8 @@ const USAGE = `node dist/bench/large/index.js [options]
   --reference N    size of the small volume of release, and for rebuild-speed (default 1e5)
   --build DIR      measure another built source tree instead of this one
   --against DIR    the built source tree that stat, rebuild-speed and rebuild-lost compare with
-  --operations N   calls of each kind in stat and random (default 3000)
-  --rounds N       of status and wait (default 3)
+  --operations N   calls of each kind in stat, random and cold (default 3000)
+  --rounds N       of status, wait and cold (default 3)
   --base FRACTION  of the files, after which memory stops the catalogue base (default 0.1)
   --huge GIB       size of the huge file (default 10240)
   --limit SEC      timeout of each wait for the agent or a merge (default 180)

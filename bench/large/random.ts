@@ -17,7 +17,7 @@ import { volumeOf } from './volumes.js';
 const WARM_UP_CALLS = 500;
 const VERIFIED_FILES = 20;
 
-async function mergeAll(site: Site): Promise<void> {
+export async function mergeAll(site: Site): Promise<void> {
   const finish = (): Promise<void> => {
     // The server starts a merge at a commit.
     fs.utimesSync(site.mnt, new Date(), new Date());
@@ -33,13 +33,29 @@ async function mergeAll(site: Site): Promise<void> {
   await site.until('the forced merge', () => merges() !== before);
 }
 
-/** Calls on the same random files in every run. */
-class Caller {
+/** Random numbers below a limit, the same in every run. None is drawn twice. */
+export class Draws {
   private readonly used = new Set<number>();
-  private draws = 0;
+  private nr = 0;
+
+  constructor(private readonly limit: number) {}
+
+  take(count: number): number[] {
+    const { used } = this;
+    assert.ok(used.size + count <= this.limit, 'too many operations for a volume of this size');
+    for (const size = used.size + count; used.size < size;) {
+      used.add(hash('sha1', String(this.nr++), 'buffer').readUIntLE(0, 6) % this.limit);
+    }
+    return [...used].slice(-count);
+  }
+}
+
+class Caller {
+  private readonly draws: Draws;
   readonly count: number;
 
   constructor(private readonly site: Site, operations: number) {
+    this.draws = new Draws(site.layout.files);
     this.count = Math.min(operations, site.layout.files / 10);
     this.warmUp(WARM_UP_CALLS);
   }
@@ -72,11 +88,7 @@ class Caller {
   }
 
   private draw(count: number): string[] {
-    const { site, used } = this;
-    for (const size = used.size + count; used.size < size;) {
-      used.add(hash('sha1', String(this.draws++), 'buffer').readUIntLE(0, 6) % site.layout.files);
-    }
-    return [...used].slice(-count).map((nr) => site.file(nr));
+    return this.draws.take(count).map((nr) => this.site.file(nr));
   }
 }
 
