@@ -174,6 +174,7 @@ export class Cluster {
 
   private static async runSeed(seed: number, opts: RunOptions): Promise<RunResult> {
     const world = new ClusterWorld(seed);
+    world.readsInPlace = opts.fewLocks === true && opts.noReadsInPlace !== true;
     const isSmall = opts.fsyncs === true || opts.sharing === true;
     const mounts = isSmall ? 3 + world.below(2) : SIZES[world.below(SIZES.length)] ?? 3;
     const slots = mounts >= 5 && world.below(2) === 0 ? 5 : 3;

@@ -11,7 +11,7 @@ export const FEW_LOCKS_OPTION = 'lock_idle_count=32';
 const FEW_LOCKS_HIDDEN = 26;
 
 export interface Variants {
-  /** A mount releases its idle locks as soon as it has more than six locks. */
+  /** A mount releases idle locks beyond six, and its devices complete some reads in place. */
   fewLocks?: boolean;
   /** Every miss unwinds its operation. A read in a write phase then cannot succeed unnoticed. */
   noReadsInPlace?: boolean;

@@ -72,6 +72,8 @@ export class ClusterWorld extends SimWorld {
   outage: ((path: string, io: DeviceIo) => Fate) | null = null;
   /** Calls of the fence agent that are at work. */
   fencing = 0;
+  /** Half of the reads that may complete in place do so. */
+  readsInPlace = false;
   private ratesNow = NO_FAULTS;
   private failedUntilMs = 0;
   private readonly gates = new Map<SimProcess, Gate>();
@@ -302,6 +304,22 @@ class GatedDevice implements Device {
 
   read(offset: number, buf: Uint8Array): Promise<void> {
     return this.gated(this.device.read(offset, buf));
+  }
+
+  readInPlace(offset: number, buf: Uint8Array): Promise<void> | null {
+    const { world } = this;
+    if (!world.readsInPlace || !this.p.alive() || world.below(2) === 0) {
+      return this.read(offset, buf);
+    }
+
+    try {
+      this.device.readSync(offset, buf);
+    } catch {
+      // A real device repeats a failed read in the thread pool too.
+      return this.read(offset, buf);
+    }
+    world.wire.count(`${this.path} read in place`);
+    return null;
   }
 
   readSync(offset: number, buf: Uint8Array): void {
