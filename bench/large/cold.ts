@@ -2,7 +2,7 @@
  * Times calls on files that no cache holds, beside ext4 and XFS with the same tree. All are on loop
  * devices. Each figure is the median of interleaved rounds after a warm-up.
  *
- * Each file is used once. The daemon stays mounted, so that its code is warm; its caches hold a
+ * Each call draws a new file. The daemon stays mounted, so that its code is warm; its caches hold a
  * small part of 10^6 files. ext4 and XFS are mounted anew each time, or the host would cache all.
  */
 import assert from 'node:assert/strict';

@@ -1,4 +1,4 @@
-/** The workloads of `cold.ts`. Each checks its answers. */
+/** The workloads of `cold.ts`. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';

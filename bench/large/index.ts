@@ -10,8 +10,8 @@
  *   dump     a dump, and its load onto the erased metadata device; the inode count and 100 files
  *   repair   the repair of a zeroed root block, with offline files; the same
  *   stat, random  see random.ts; sizes, contents and a sample of the changes
- *   cold     see cold.ts; sizes, contents, counts and the changes
- *   recall   see recall.ts; the contents
+ *   cold     see cold.ts; sizes, contents and counts
+ *   recall   see recall.ts; size and contents, which are zeros
  *   status   the command on a new mount while no file has a copy, against an empty archive;
  *            the count
  *   release  from the first agent's start until free space grows on a device that is 90% full; the

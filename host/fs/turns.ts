@@ -8,6 +8,7 @@
  *   - a call resumes only if the inode is as it left it. Otherwise it starts over, so the result is
  *     that of the other change followed by the whole call
  *   - a call that has started over keeps its lock, so a busy file cannot starve it
+ *   - a `Wait` with `unlock` forgets all this, so no later turn may throw one periodically
  *
  * Spec: data.md 7.
  */
@@ -17,32 +18,30 @@ import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import type { InodeRec } from './inode_item.js';
 
-/** The blocks before which each phase of a call is complete. */
-export interface Position {
-  allocated: number;
-  cleared: number;
-}
-
-interface LastTurn extends Position {
+interface LastTurn {
+  /** The block before which the call is complete. */
+  next: number;
   /** The inode at the end of that turn. */
   left: Pick<InodeRec, 'metaSeq' | 'version'> | null;
   keepsLock: boolean;
 }
 
-const START: Position = { allocated: 0, cleared: 0 };
-
 function lastTurnOf(op: Op): LastTurn {
-  return progressOf(op, 'turn', { ...START, left: null, keepsLock: false });
+  return progressOf(op, 'turn', { next: 0, left: null, keepsLock: false });
 }
 
-/** Call at the top of each run, with the locked inode. */
-export function beginTurn(op: Op, inode: InodeRec): Position {
+export function isFirstTurn(op: Op): boolean {
+  return lastTurnOf(op).left === null;
+}
+
+/** Call at the top of each run, with the locked inode. @returns the block to resume at, or 0 */
+export function beginTurn(op: Op, inode: InodeRec): number {
   const last = lastTurnOf(op);
-  if (last.left === null) return START;
+  if (last.left === null) return 0;
 
   // Every update by another mount has another seq. One by this mount may have the same.
   last.keepsLock ||= inode.metaSeq !== last.left.metaSeq || inode.version !== last.left.version;
-  return last.keepsLock ? START : last;
+  return last.keepsLock ? 0 : last.next;
 }
 
 /** Call after a step, so that each turn makes progress. */
@@ -51,10 +50,10 @@ export function shouldEndTurn(op: Op): boolean {
 }
 
 /** Call before the exclusion ends, so that the next turn notices every later change. */
-export async function saveTurn(d: DataContext, op: Op, ino: number, at: Position): Promise<void> {
+export async function saveTurn(d: DataContext, op: Op, ino: number, next: number): Promise<void> {
   const { metaSeq, version } =
     await repeat(op, () => d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
-  Object.assign(lastTurnOf(op), at, { left: { metaSeq, version } });
+  Object.assign(lastTurnOf(op), { next, left: { metaSeq, version } });
 }
 
 /** Call after the exclusion has ended, because the drain can wait for that. @throws Wait */

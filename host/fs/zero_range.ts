@@ -11,8 +11,8 @@
  *   - zero range destroys no data before it has allocated all its blocks
  *   - no write that begins after the reply is zeroed, even if the caller was killed
  *
- * A revoked lock is returned between transactions (`turns.ts`), but not while the file grows: an
- * append by another mount would land in the range, and be zeroed.
+ * A punch returns a revoked lock between transactions (`turns.ts`). A zero range keeps it once it
+ * has allocated: if it had to start over, it could run out of space after it has destroyed data.
  *
  * Spec: data.md 7.
  */
@@ -78,13 +78,13 @@ export class ZeroRanges {
     const call: Zeroing = { ino, mode, offset, end };
     const { lock, inode } = this.target(op, call, mode === PUNCH);
     this.d.checks?.beforeChange(op, lock, inode, BLOCK_MAX);
-    const { cleared } = beginTurn(op, inode);
+    const cleared = mode === PUNCH ? beginTurn(op, inode) : 0;
     const allocating = mode === PUNCH ? undefined
-      : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes, true);
+      : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
     return Promise.resolve(allocating).then(() => this.clear(op, caller, call, cleared));
   }
 
-  /** @param cleared as in `Position`; 0 in the first turn */
+  /** @param cleared the result of `beginTurn` */
   private async clear(op: Op, caller: Call, call: Zeroing, cleared: number): Promise<void> {
     const { ino, mode, offset, end } = call;
     const { barrier, cx: { clock } } = this.d;
@@ -129,8 +129,9 @@ export class ZeroRanges {
     const from = Math.max(blocksRoundUp(call.offset), cleared);
     const last = blockOf(call.end) - 1;
     for (let first = from; first <= last;) {
-      if (first > from && shouldEndTurn(op) && clock.monotonicMs() >= earliestEndMs) {
-        await saveTurn(this.d, op, call.ino, { allocated: Infinity, cleared: first });
+      const mayEnd = call.mode === PUNCH && first > from && clock.monotonicMs() >= earliestEndMs;
+      if (mayEnd && shouldEndTurn(op)) {
+        await saveTurn(this.d, op, call.ino, first);
         return false;
       }
 

@@ -393,7 +393,7 @@ void t.test('three small reads fetch no large neighbour', async (t) => {
 });
 
 void t.test('a random reader of many containers', async (t) => {
-  const [containers, members, reads] = [50, 20, 150];
+  const [containers, members, reads, walked] = [50, 20, 150, 200];
   const files = Array.from({ length: containers * members }, (_, nr) => nr);
   const s = await Scene.start(ONE + ON_DEMAND);
   s.mount.mkdir('tree');
@@ -415,13 +415,12 @@ void t.test('a random reader of many containers', async (t) => {
     if (!(await s.read(nameOf(nr))).equals(DATA.subarray(nr, nr + 100))) throw new Error('bad');
   }
 
-  // It leaves the last container alone.
-  for (let i = 0; i < reads; i++) await read(i * 373 % (files.length - members));
+  // It leaves the last files to the walker.
+  for (let i = 0; i < reads; i++) await read(i * 373 % (files.length - walked));
   const listed = searches().length;
   t.ok(listed <= containers / 3, `${listed} containers are listed`);
 
-  await s.clock.advance(MINUTE_MS);
   const before = requests.length;
-  for (const nr of files.slice(-members)) await read(nr);
-  t.ok(requests.length - before <= members / 4, 'a walker gets read-ahead afterwards');
+  for (const nr of files.slice(-walked)) await read(nr);
+  t.ok(requests.length - before <= walked / 2, `${requests.length - before} for a walker`);
 });

@@ -134,7 +134,11 @@ export class SimKernel implements KernelSide {
           if (!(e instanceof Wait)) throw e;
           wait = e;
         }
-        if (wait.unlock) op.unlockAll();
+        if (wait.unlock) {
+          op.unlockAll();
+          // The channel ends the operation, and so forgets its progress.
+          op.pace?.reset();
+        }
         const ready = beforeRetry(op, wait);
         if (!wait.unlock) await ready;
         else if (await gate.closesBefore(ready, wait)) break;

@@ -5,6 +5,7 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import type { DataContext } from '../../host/fs/data_context.js';
+import type { Space } from '../../host/fs/space.js';
 import {
   FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE, SET_SIZE,
 } from '../../host/fs/vfs.js';
@@ -25,7 +26,7 @@ const start = (nr: number) => world.run(SimMount.start(world.host(nr), volume,
   { background: false, coreMemoryMb: 64, slotNr: nr === 1 ? 0 : null }));
 const [mount, other] = [await start(1), await start(2)];
 const { kernel, client } = mount;
-const { d } = (client.fs as unknown as { data: { d: DataContext } }).data;
+const { d, space } = (client.fs as unknown as { data: { d: DataContext; space: Space } }).data;
 const { clock } = d.cx;
 const agent = new SimArchive(mount);
 const { ino: neighbour } = await world.run(kernel.create(ROOT_INO, 'neighbour'));
@@ -129,14 +130,13 @@ t.test('a long punch of offline blocks lets another mount in, and completes', as
   tt.match(await world.run(agent.stat(ino)), { offlineBlocks: 0n });
 });
 
-for (const [what, mode, sizeBefore, blocksAfter] of [
-  ['fallocate', 0, FILE_BYTES, 2 * EXTENTS],
-  ['growing fallocate', 0, 0, 2 * EXTENTS],
-  ['zero range', FALLOC_ZERO_RANGE, FILE_BYTES, 2 * EXTENTS],
-  ['punch hole', PUNCH_HOLE, FILE_BYTES, 0],
+for (const [what, mode, blocksAfter] of [
+  ['fallocate', 0, 2 * EXTENTS],
+  ['zero range', FALLOC_ZERO_RANGE, 2 * EXTENTS],
+  ['punch hole', PUNCH_HOLE, 0],
 ] as const) {
   t.test(`a long ${what} lets another mount in, and completes`, async (tt) => {
-    const ino = await world.run(fragmented(what, sizeBefore));
+    const ino = await world.run(fragmented(what));
     tt.ok(await world.run(isOvertaken(kernel.fallocate(ino, mode, 0, FILE_BYTES))));
     tt.equal(await world.run(mappedBlocks(ino)), blocksAfter);
     tt.match(await world.run(other.kernel.getattr(ino)), { size: FILE_BYTES });
@@ -160,16 +160,53 @@ t.test('a punch hole removes all or none of a write that overlaps it', async (tt
   tt.equal(new Set(await world.run(kernel.read(ino, 0, data.length))).size, 1);
 });
 
-t.test('a growing zero range keeps what another mount appends outside of it', async (tt) => {
-  const ino = await world.run(fragmented('appended', 0));
-  const append = async (): Promise<number> => {
-    const size = Number((await other.kernel.getattr(ino)).size);
-    await other.kernel.write(ino, size, Uint8Array.of(7));
-    return size;
+for (const mode of [0, FALLOC_ZERO_RANGE]) {
+  t.test(`another mount sees no intermediate size of fallocate mode ${mode}`, async (tt) => {
+    const ino = await world.run(fragmented(`grown ${mode}`, 0));
+    const [, { size }] = await world.run(Promise.all([
+      kernel.fallocate(ino, mode, 0, FILE_BYTES), soon(() => other.kernel.getattr(ino))]));
+    tt.ok(size === 0 || size === FILE_BYTES, `size ${size}`);
+  });
+}
+
+t.test('a zero range that has destroyed data does not allocate again', async (tt) => {
+  const ino = await world.run(fragmented('zeroed'));
+  await world.run(kernel.fallocate(ino, 0, 0, FILE_BYTES));
+  await world.run(kernel.write(ino, 0, new Uint8Array(FILE_BYTES).fill(7)));
+
+  // The other mount changes the file as soon as the clearing has begun, and then space runs out.
+  const began: PromiseWithResolvers<void> = Promise.withResolvers();
+  const markUnwritten = d.map.markUnwritten.bind(d.map);
+  tt.capture(d.map, 'markUnwritten', (...args: Parameters<typeof markUnwritten>) => {
+    began.resolve();
+    return markUnwritten(...args);
+  });
+  tt.capture(space, 'ready', () => clock.sleep(STEP_MS));
+  const punch = async (): Promise<void> => {
+    await began.promise;
+    tt.capture(d.map, 'fallocate', (_lock: unknown, _inode: unknown, next: number) =>
+      ({ next, stop: 'ENOSPC' }));
+    await other.kernel.fallocate(ino, PUNCH_HOLE, 0, BLOCK);
   };
-  const [, at] = await world.run(Promise.all([
-    kernel.fallocate(ino, FALLOC_ZERO_RANGE, BLOCK, FILE_BYTES), soon(append)]));
-  tt.strictSame([...await world.run(kernel.read(ino, at, 1))], [7]);
+  await world.run(Promise.all([kernel.fallocate(ino, FALLOC_ZERO_RANGE, 0, FILE_BYTES), punch()]));
+  tt.strictSame([...new Set(await world.run(kernel.read(ino, FILE_BYTES - BLOCK, BLOCK)))], [0]);
+});
+
+t.test('a fallocate ends beside an agent, although its lock is revoked often', async (tt) => {
+  const ino = await world.run(fragmented('beside an agent'));
+  await world.run(kernel.fallocate(ino, 0, 0, FILE_BYTES));
+  tt.capture(client.spaceWaits, 'hasAgent', () => true);
+  tt.capture(space, 'ready', () => clock.sleep(STEP_MS));
+
+  const call = { hasEnded: false };
+  const keepReading = async (): Promise<boolean> => {
+    for (let n = 0; n < 500 && !call.hasEnded; n++) await soon(() => other.kernel.getattr(ino));
+    return call.hasEnded;
+  };
+  const [, hasEnded] = await world.run(Promise.all([
+    kernel.fallocate(ino, 0, 0, FILE_BYTES).then(() => { call.hasEnded = true; }),
+    keepReading()]));
+  tt.ok(hasEnded);
 });
 
 t.test('a fallocate ends although another mount keeps writing to the file', async (tt) => {

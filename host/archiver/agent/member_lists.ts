@@ -3,9 +3,11 @@
  *
  * A listing reads the record of every member, which costs as much as about a hundred recalls. A
  * program that reads random files of a large archive would cause one at every other miss, and gain
- * nothing. So listings are paid from a credit, which misses and time replenish.
+ * nothing. So listings are paid from a credit, which misses and time replenish. A container with
+ * many of the latest misses is being walked, and needs no credit.
  *
- * Invariant: after a first burst, the records read stay in proportion to the misses and the time.
+ * Invariant: after a first burst, scattered misses cause listings only in proportion to their
+ * number and to the time.
  */
 import { BoundedCache } from '../../util/bounded_cache.js';
 import type { Semaphore } from '../../util/semaphore.js';
@@ -19,6 +21,8 @@ import { MINUTE_MS } from '../tuning.js';
 const CONTAINERS_MAX = 32;
 /** In units of `tuning.batchFiles` records: the most credit, and what a miss and a minute earn. */
 const CREDIT = { max: 8, miss: 1 / 200, minute: 6 };
+/** A container is being walked if it has `own` of the `latest` misses. */
+const WALK = { own: 4, latest: 16 };
 /** The tar headers before the data of a member have at least this size. */
 const HEADER_BYTES = 1536;
 
@@ -37,10 +41,14 @@ export class MemberLists {
 
   private credit = CREDIT.max;
   private creditedMs = -Infinity;
+  /** The containers of the latest misses. */
+  private missed: bigint[] = [];
 
   constructor(private readonly ctx: Context, private readonly plans: Semaphore) {}
 
-  noteMiss(): void {
+  noteMiss(container: bigint): void {
+    this.missed = [...this.missed, container].slice(-WALK.latest);
+
     const nowMs = this.ctx.clock.monotonicMs();
     const earned = CREDIT.miss + CREDIT.minute * (nowMs - this.creditedMs) / MINUTE_MS;
     this.credit = Math.min(CREDIT.max, this.credit + earned);
@@ -49,11 +57,15 @@ export class MemberLists {
 
   /** Whether `of` may be called. */
   isAffordable(container: bigint): boolean {
-    return this.credit > 0 || this.known(container) !== undefined;
+    return this.credit > 0 || this.isWalked(container) || this.known(container) !== undefined;
   }
 
   of(container: bigint): Promise<Member[]> {
     return this.known(container) ?? this.read(container);
+  }
+
+  private isWalked(container: bigint): boolean {
+    return this.missed.filter((each) => each === container).length >= WALK.own;
   }
 
   private known(container: bigint): Promise<Member[]> | undefined {
@@ -64,9 +76,10 @@ export class MemberLists {
   private read(container: bigint): Promise<Member[]> {
     const { clock, tuning, volume } = this.ctx;
     // A full container is charged in advance, so that concurrent misses cannot queue many listings.
-    this.credit -= 1;
+    const price = this.isWalked(container) ? 0 : 1;
+    this.credit -= price;
     const list = this.plans.run(() => membersOf(volume, container)).then(({ files }) => {
-      this.credit += 1 - files.length / tuning.batchFiles;
+      this.credit += price * (1 - files.length / tuning.batchFiles);
       return files.map(({ ino, segment }) => ({ ino, ...placeOf(segment) }));
     // The readers of these files meet the same error, and report it.
     }, () => []);

@@ -99,7 +99,7 @@ export class ReadAhead {
     const track = `container ${container}`;
     const place = placeOf(own.segment);
     const { ahead, end } = await this.decide(track, place, containerWindowSizes(tuning));
-    this.members.noteMiss();
+    this.members.noteMiss(container);
 
     return this.missed(this.flightOf(track, place), own.ino, end, () => {
       if (ahead === null || !this.members.isAffordable(container)) return;

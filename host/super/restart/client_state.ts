@@ -5,6 +5,7 @@
  * Invariant: it is restored before the greeting, after which the leader may ask for open maps and
  * file locks at once.
  */
+import { DATA_FILL_BLOCKS } from '../../disk/data_fill.js';
 import { NUMBER_OPTIONS, changeOption } from '../../mount/options.js';
 import type { Saved } from '../../util/saved.js';
 import type { MountClient } from '../mount_client.js';
@@ -22,7 +23,10 @@ export interface ClientState {
 }
 
 export function saveClient(c: MountClient): ClientState {
-  const live = NUMBER_OPTIONS.filter((spec) => spec.live);
+  // 0.7.0 refuses a state that names this option, so its default is implied.
+  const isImplied = (key: string): boolean => key === 'serverDataFillTargetBlocks'
+    && c.vol.options[key] === DATA_FILL_BLOCKS.def;
+  const live = NUMBER_OPTIONS.filter((spec) => spec.live && !isImplied(spec.key));
   return {
     connection: c.client.save(),
     openMap: c.openMap.save(),
@@ -45,6 +49,7 @@ export function restoreClient(c: MountClient, state: ClientState): void {
   c.spaceWaits.restore(state.spaceWaits);
   c.corruption.restore(state.corruption);
 
+  c.vol.options.serverDataFillTargetBlocks = DATA_FILL_BLOCKS.def;
   for (const [name, value] of state.liveOptions) changeOption(c.vol.options, name, value);
   c.loops.compactDelayMs = state.compactDelayMs;
   c.holdFiles.dumpSec = state.dumpSec;
