@@ -435,8 +435,8 @@ export class DataChecks {
 
         this.start(access, unit, true);
       }
-    } catch (e) {
-      if (e instanceof Wait) e.ready.catch(() => undefined);
+    } catch {
+      // The unit's own read meets the same wait or error.
     }
   }
 }

@@ -19,7 +19,6 @@ import type { DeviceWrite } from '../disk/data_buffer.js';
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { alignedMemory } from '../env/device.js';
-import { Wait } from '../mount/op.js';
 import type { BlockRange } from './exclusive.js';
 import type { Extents } from './ext.js';
 import { BLOCK_BYTES, extEnd, isOnline, newExt } from './ext.js';
@@ -181,9 +180,8 @@ export class ReadAhead {
         end = Math.min(limit, e.blkno + Math.min(extEnd(e), endBlock) - e.start);
         if (extEnd(e) >= endBlock) break;
       }
-    } catch (error) {
+    } catch {
       // The read neither waits nor fails for an extent that it does not need.
-      if (error instanceof Wait) error.ready.catch(() => undefined);
     }
     return end;
   }

@@ -50,6 +50,8 @@ export interface WaitOptions {
 const StacklessError = function StacklessError() { /* no state */ } as unknown as new () => Error;
 StacklessError.prototype = Object.create(Error.prototype, { message: { value: 'wait' } }) as Error;
 
+const ignore = (): void => undefined;
+
 /** Thrown when something is missing; the driver awaits `ready` and runs the operation again. */
 export class Wait extends StacklessError {
   readonly unlock: boolean;
@@ -60,6 +62,8 @@ export class Wait extends StacklessError {
 
   constructor(readonly ready: Promise<unknown>, options?: WaitOptions) {
     super();
+    // It can reject before the driver awaits it, and a caller may do without it.
+    ready.catch(ignore);
     this.unlock = options?.unlock ?? false;
     this.abandon = options?.abandon;
     this.uninterruptible = options?.uninterruptible ?? false;

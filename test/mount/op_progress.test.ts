@@ -114,3 +114,10 @@ t.test('entries that are renamed during a lock wait', async (t) => {
     op.lockInode(children[Math.min(runs++, 5)] ?? 0, MODE_READ);
   }) < RUNS_MAX, 'it ends when they stay');
 });
+
+t.test('a wait can fail before its driver awaits it', async (tt) => {
+  const wait = new Wait(Promise.reject(new Error('full')));
+  // An unhandled rejection fails the test by then.
+  await new Promise(setImmediate);
+  await tt.rejects(wait.ready, /full/);
+});
