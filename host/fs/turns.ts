@@ -30,10 +30,6 @@ function lastTurnOf(op: Op): LastTurn {
   return progressOf(op, 'turn', { next: 0, left: null, keepsLock: false });
 }
 
-export function isFirstTurn(op: Op): boolean {
-  return lastTurnOf(op).left === null;
-}
-
 /** Call at the top of each run, with the locked inode. @returns the block to resume at, or 0 */
 export function beginTurn(op: Op, inode: InodeRec): number {
   const last = lastTurnOf(op);

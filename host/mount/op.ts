@@ -20,8 +20,8 @@
  * a commit, or nothing: a resolved promise). A `Wait` after `hold` therefore leaves the transaction
  * and keeps the changes (there are none yet when `prepareSrch` throws it); the locks stay held, so
  * the operation as a whole is isolated from other mounts. A rejected `ready` ends the operation
- * with that error. Deletion, release and fallocate need no such isolation, and return a revoked
- * lock between two transactions.
+ * with that error. Deletion, release and some modes of fallocate need no such isolation, and return
+ * a revoked lock between two transactions.
  *
  * Locks are taken in the order of `inode.md` 1, which `lock` enforces: if a lock is out of order
  * and not immediately available, the operation releases the locks it holds before it waits.

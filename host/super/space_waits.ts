@@ -222,12 +222,13 @@ export class SpaceWaits implements SpaceGate {
     if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
   }
 
+  beforeAnnounce(maxBlocks: number): Promise<void> | null {
+    if (!this.mayAnnounce(maxBlocks) || this.isFresh) return null;
+    return this.refresh().catch(() => undefined);
+  }
+
   announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {
-    if (maxBlocks <= UNANNOUNCED_BLOCKS || !this.hasAgent() || this.isStopped) return;
-    if (!this.isFresh) {
-      throw new Wait(this.refresh().catch(() => undefined),
-        { unlock: true, uninterruptible: true });
-    }
+    if (!this.mayAnnounce(maxBlocks)) return;
     if (this.reserveBlocks === 0 || this.announced.has(ino)) return;
     const { totalAvail, openedAvail } = this.d.pool;
     const spare = this.freeBlocks - Math.max(0, openedAvail - totalAvail) - this.reserveBlocks;
@@ -245,6 +246,10 @@ export class SpaceWaits implements SpaceGate {
   async stop(): Promise<void> {
     this.isStopped = true;
     await Promise.allSettled([this.serving, this.refreshing]);
+  }
+
+  private mayAnnounce(maxBlocks: number): boolean {
+    return maxBlocks > UNANNOUNCED_BLOCKS && this.hasAgent() && !this.isStopped;
   }
 
   private get isFresh(): boolean {

@@ -4,7 +4,7 @@
  * A listing reads the record of every member, which costs as much as about a hundred recalls. A
  * program that reads random files of a large archive would cause one at every other miss, and gain
  * nothing. So listings are paid from a credit, which misses and time replenish. A container with
- * many of the latest misses is being walked, and needs no credit.
+ * many of the latest misses is being walked. One such listing at a time is free.
  *
  * Invariant: after a first burst, scattered misses cause listings only in proportion to their
  * number and to the time.
@@ -43,6 +43,7 @@ export class MemberLists {
   private creditedMs = -Infinity;
   /** The containers of the latest misses. */
   private missed: bigint[] = [];
+  private isListingForFree = false;
 
   constructor(private readonly ctx: Context, private readonly plans: Semaphore) {}
 
@@ -57,15 +58,16 @@ export class MemberLists {
 
   /** Whether `of` may be called. */
   isAffordable(container: bigint): boolean {
-    return this.credit > 0 || this.isWalked(container) || this.known(container) !== undefined;
+    return this.credit > 0 || this.isFree(container) || this.known(container) !== undefined;
   }
 
   of(container: bigint): Promise<Member[]> {
     return this.known(container) ?? this.read(container);
   }
 
-  private isWalked(container: bigint): boolean {
-    return this.missed.filter((each) => each === container).length >= WALK.own;
+  private isFree(container: bigint): boolean {
+    const misses = this.missed.filter((each) => each === container).length;
+    return misses >= WALK.own && !this.isListingForFree;
   }
 
   private known(container: bigint): Promise<Member[]> | undefined {
@@ -75,15 +77,18 @@ export class MemberLists {
 
   private read(container: bigint): Promise<Member[]> {
     const { clock, tuning, volume } = this.ctx;
-    // A full container is charged in advance, so that concurrent misses cannot queue many listings.
-    const price = this.isWalked(container) ? 0 : 1;
-    this.credit -= price;
-    const list = this.plans.run(() => membersOf(volume, container)).then(({ files }) => {
-      this.credit += price * (1 - files.length / tuning.batchFiles);
-      return files.map(({ ino, segment }) => ({ ino, ...placeOf(segment) }));
     // The readers of these files meet the same error, and report it.
-    }, () => []);
+    const list = this.plans.run(() => membersOf(volume, container)).then(
+      ({ files }) => files.map(({ ino, segment }) => ({ ino, ...placeOf(segment) })), () => []);
 
+    if (this.isFree(container)) {
+      this.isListingForFree = true;
+      void list.then(() => { this.isListingForFree = false; });
+    } else {
+      // A full container is charged in advance, so that concurrent misses queue few listings.
+      this.credit -= 1;
+      void list.then(({ length }) => { this.credit += 1 - length / tuning.batchFiles; });
+    }
     this.lists.set(container, { list, atMs: clock.monotonicMs() });
     return list;
   }
