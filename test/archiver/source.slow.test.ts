@@ -17,6 +17,7 @@ import { Directory } from '../../host/archiver/restore/directory.js';
 import { BUSY, CONFLICT } from '../../host/archiver/state/record.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { verifyCopies } from '../../host/archiver/store/verify.js';
+import { isStatePath } from '../../host/archiver/volume/state_paths.js';
 import { ROOT_INO } from '../../host/archiver/volume/volume.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { tempDir } from '../lib/shared.js';
@@ -676,7 +677,7 @@ void t.test('only the names beyond a bounded listing are looked up', async (t) =
 
   const names: string[] = [];
   const lookUp = (_: bigint, name: Buffer): Promise<bigint | null> => {
-    if (site.isWalking) names.push(String(name));
+    if (site.isWalking && !isStatePath(name)) names.push(String(name));
     return Promise.resolve(mount.lookup(String(name))?.ino ?? null);
   };
   const expected = ['missing c'];
