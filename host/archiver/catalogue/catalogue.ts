@@ -42,9 +42,7 @@ import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { Background } from './scan.js';
 import type { CatalogueState, PartEntry } from './state.js';
-import {
-  StateFiles, changesCursor, coveredSeq, firstNeeded, openStateFile, readState,
-} from './state.js';
+import { StateFiles, changesCursor, coveredSeq, firstNeeded, openStateFile } from './state.js';
 import type { CatalogueDeps, Destination, PartOutcome, PartRequest } from './writer.js';
 import { confirmHead, tick, writePart } from './writer.js';
 
@@ -217,7 +215,7 @@ export class Catalogue {
 
   /** What some target has. Reads only the volume. */
   async coverage(): Promise<Coverage> {
-    const state = await readState(this.d.volume);
+    const state = await this.state();
     return { seq: coveredSeq(state), unscannedSeq: state.sinceInit?.seq ?? 0n };
   }
 

@@ -194,7 +194,7 @@ function stateIn(row: XattrRow): CatalogueState {
   return fields === null ? { ...FIRST_STATE } : decodeState(revision, fields);
 }
 
-/** `StateFiles.read` for a caller that needs nothing else. It takes far fewer calls. */
+/** `StateFiles.read` with far fewer calls. It does not notice a missing `parts` file. */
 export async function readState(volume: Volume): Promise<CatalogueState> {
   const row = await readStateXattrs(volume, `${STATE_DIR}/catalogue`, isRevision);
   return stateIn(row ?? missing('catalogue'));

@@ -11,6 +11,7 @@ import { errnoError } from '../../observe/errors.js';
 import { Gate, forEachLimit } from '../../util/async.js';
 import { LINE_PARTS, describeRow, hasHoles } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
+import { coveredSeq, readState } from '../catalogue/state.js';
 import { ignoreUnlessFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Row, RowParts } from '../volume/row.js';
@@ -78,10 +79,10 @@ export class KnownLines {
   /** Remembers the lines that the catalogue has. Call it before staging; it ignores failures. */
   async remember(inos: readonly bigint[]): Promise<void> {
     if (inos.length === 0) return;
-    const coverage = await this.ctx.catalogue.coverage().catch(ignoreUnlessFatal);
+    const state = await readState(this.ctx.volume).catch(ignoreUnlessFatal);
     // A waiter has its file open. A line stays true of its `metaSeq`, whatever is written later.
     const options = { evenIfOpen: true, onError: ignoreUnlessFatal };
-    if (coverage) await this.lookUp(inos, coverage.seq, options);
+    if (state) await this.lookUp(inos, coveredSeq(state), options);
   }
 
   /** @returns the sequence number that a target's catalogue must cover to describe the file */
@@ -99,10 +100,10 @@ export class KnownLines {
   }
 
   /**
-   * @param coveredSeq read first: an inode that moves before a part reaches it is not in it
+   * @param covered read first: an inode that moves before a part reaches it is not in it
    * @returns `seqOf` for the inodes that exist
    */
-  private async lookUp(inos: readonly bigint[], coveredSeq: bigint,
+  private async lookUp(inos: readonly bigint[], covered: bigint,
     { evenIfOpen = false, onError }: LookUpOptions = {}): Promise<Map<bigint, bigint>> {
     const { ctx, ctx: { tuning, volume }, parts } = this;
     const seqs = new Map<bigint, bigint>();
@@ -110,21 +111,21 @@ export class KnownLines {
     for await (const page of rowPages(ctx, inos, { batchOnly: true, evenIfOpen, ...parts })) {
       for (const { ino, rowOrNull: row } of page) {
         if (row === null) others.push(ino);
-        else seqs.set(ino, this.note(row, row.stat, coveredSeq));
+        else seqs.set(ino, this.note(row, row.stat, covered));
       }
     }
 
     await forEachLimit(others, tuning.fileParallel, async (ino) => {
       await withOpen(volume, ino, async (file) => {
         const row = await rowOf(volume, file, parts);
-        seqs.set(ino, this.note(row, await file.stat(), coveredSeq));
+        seqs.set(ino, this.note(row, await file.stat(), covered));
       }).catch(onError);
     });
     return seqs;
   }
 
   /** @param stat not older than any part of the row */
-  private note(row: Row, stat: InodeStat, coveredSeq: bigint): bigint {
+  private note(row: Row, stat: InodeStat, covered: bigint): bigint {
     const { lines } = this;
     const { metaSeq, onlineBlocks, offlineBlocks } = stat;
     const found = describeRow(row);
@@ -136,7 +137,7 @@ export class KnownLines {
     const known = lines.get(row.ino);
     const seq = known?.digest === digest && known.seq < metaSeq ? known.seq : metaSeq;
     lines.delete(row.ino);
-    if (seq > coveredSeq) {
+    if (seq > covered) {
       this.follow(row.ino);
       return seq;
     }
